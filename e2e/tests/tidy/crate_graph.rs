@@ -20,7 +20,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("node/session/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster"]),
     (
         "node/simulation/Cargo.toml",
-        &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster", "mizuya-session"],
+        &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster", "mizuya-session"],
     ),
     ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),

@@ -57,8 +57,6 @@ pub struct Effects {
     /// Estimated CPU time in nanoseconds, including the commands'
     /// [`work`](mizuya_store::commands::CommandOutcome::work).
     pub work: usize,
-    /// Bytes that were written to entries, for [`LastingMemory`](crate::LastingMemory).
-    pub written: usize,
 }
 
 impl Effects {

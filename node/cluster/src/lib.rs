@@ -99,10 +99,7 @@ use crate::{
     topology::{Routing, copy_report::Demotion, view::View},
 };
 pub use crate::{
-    budget::{
-        headroom::{Headroom, Shedding},
-        lasting::LastingMemory,
-    },
+    budget::headroom::{Headroom, Shedding},
     call::ProcessUsage,
     config::NearCacheConfig,
     control::{
@@ -132,6 +129,7 @@ pub struct Node {
 impl Node {
     /// Creates a node that has not joined a cluster yet.
     pub fn new(config: Config, clock: Clock) -> Self {
+        let room = Arc::default();
         Self {
             control: Mutex::new(Control::new(&config, clock.now)),
             requests: Requests::new(&config),
@@ -139,11 +137,11 @@ impl Node {
             interest_fence: InterestFence::default(),
             shared: Shared {
                 view: View::default(),
-                partitions: Partitions::new(&config),
+                partitions: Partitions::new(&config, Arc::clone(&room)),
                 outboxes: Outboxes::new(config.partitions, config.min_transfer_rate),
                 counters: Counters::default(),
                 slow_lane: SlowLane::default(),
-                task_resources: Arc::new(TaskResources::new(&config)),
+                task_resources: Arc::new(TaskResources::new(&config, room)),
                 config,
             },
         }

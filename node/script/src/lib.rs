@@ -90,11 +90,13 @@ pub struct Ran {
     pub work: usize,
     /// The time on the wall clock since the script began or was last resumed.
     pub duration: Duration,
+    /// The script was aborted for its memory limit.
+    pub lacked_memory: bool,
 }
 
 impl Ran {
     fn failed(error: Reply) -> Self {
-        Self { result: Err(error), work: 0, duration: Duration::ZERO }
+        Self { result: Err(error), work: 0, duration: Duration::ZERO, lacked_memory: false }
     }
 }
 
@@ -167,13 +169,16 @@ impl Interpreter {
     fn within(&mut self, limits: Limits, run: impl FnOnce(&mut Self) -> mlua::Result<Reply>) -> Ran {
         self.watch.begin(limits);
         let result = run(self);
+        if matches!(result, Err(mlua::Error::MemoryError(_))) {
+            self.watch.stop_for_memory();
+        }
         let work = self.watch.elapsed().as_nanos() as usize;
         let duration = self.watch.wall_time();
         let result = match self.watch.end() {
             Some(reason) => Err(reason),
             None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
         };
-        Ran { result, work, duration }
+        Ran { result, work, duration, lacked_memory: self.watch.lacks_memory.take() }
     }
 
     /// Fails only if memory is exhausted.
@@ -200,6 +205,8 @@ impl Interpreter {
         host.set("patterns", patterns::library(&lua, &watch)?)?;
         let over = watch.clone();
         host.set("is_over", lua.create_function(move |_, ()| Ok(over.is_over()))?)?;
+        let full = watch.clone();
+        host.set("stop_for_memory", lua.create_function(move |_, ()| Err::<(), _>(full.stop_for_memory()))?)?;
         let chosen = commands.clone();
         let set_protocol = move |_: &Lua, version: i64| {
             chosen.conversion.protocol.set(if version == 3 { Protocol::Resp3 } else { Protocol::Resp2 });

@@ -93,6 +93,8 @@ pub(crate) struct Watch {
     next_check: Cell<Option<Instant>>,
     /// Why the script is being aborted, even if it catches the error.
     stopped: RefCell<Option<Reply>>,
+    /// It is aborted for its memory limit.
+    pub(crate) lacks_memory: Cell<bool>,
     values: Cell<u32>,
     /// `None` if the script can't be suspended, and so blocks its thread until it ends.
     pub(crate) pause: RefCell<Option<Pause>>,
@@ -137,6 +139,7 @@ impl Watch {
     pub(crate) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
         let most = self.limits.get().memory;
         if bytes > most {
+            self.lacks_memory.set(true);
             return Err(self.stop(Reply::error(format!("ERR the result is longer than {} MiB", most >> 20))));
         }
         self.count_value()
@@ -153,6 +156,11 @@ impl Watch {
     pub(crate) fn stop(&self, reason: Reply) -> mlua::Error {
         self.stopped.borrow_mut().get_or_insert(reason);
         ended()
+    }
+
+    pub(crate) fn stop_for_memory(&self) -> mlua::Error {
+        self.lacks_memory.set(true);
+        self.stop(Reply::error("ERR not enough memory for the script"))
     }
 
     /// Whether the script has been aborted.
@@ -228,7 +236,7 @@ impl Watch {
         let result = run();
         let _ = lua.set_memory_limit(self.max_memory.get());
         if lua.used_memory() > self.max_memory.get() {
-            return Err(self.stop(Reply::error("ERR not enough memory for the script")));
+            return Err(self.stop_for_memory());
         }
         result
     }

@@ -174,7 +174,9 @@ fn a_script_ends_that_takes_too_long_or_too_much() {
     ] {
         assert!(text_within(BRIEF, slow).contains("took longer than 300 ms"), "{slow}");
     }
-    assert!(text("return string.rep('x', 1e9)").contains("memory"));
+    for hungry in ["return string.rep('x', 1e9)", "pcall(string.rep, 'x', 1e9) return 'caught'"] {
+        assert!(text(hungry).contains("not enough memory"), "{hungry}");
+    }
     assert!(text("local t = {} for i = 1, 1e9 do t[i] = 'x' .. i end").contains("memory"));
 }
 

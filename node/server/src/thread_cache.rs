@@ -3,6 +3,8 @@
 //! mimalloc reuses a freed block only after the other free blocks of its page, so a buffer that lives for one command
 //! is rarely in the CPU's cache. This cache returns the block that was freed last, like the `tcache` of glibc and
 //! jemalloc. Other threads bypass it, so defragmentation still gets its blocks from full pages.
+//!
+//! The blocks that pass between the cache and mimalloc are counted for the node's [`Room`].
 
 #![allow(unsafe_code)] // a global allocator can't be written without it
 
@@ -10,10 +12,12 @@ use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
     ptr,
+    sync::{Arc, OnceLock},
 };
 
 use libmimalloc_sys::{mi_free, mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
+use mizuya_limits::{Room, count_allocation};
 use nix::libc::{MADV_DONTNEED, madvise};
 
 /// All sizes are multiples of this. `mi_malloc` aligns such blocks to it, as any `malloc` does. Asking for that
@@ -27,8 +31,12 @@ const CLASS_BYTES: usize = 64 << 10;
 /// A block of this size goes back to the kernel when it is freed, as with jemalloc's `oversize_threshold`. mimalloc
 /// would keep it for a second, in which a few dead copies of a long value can fill the headroom.
 const OVERSIZE: usize = 8 << 20;
+/// The same while the room is full. A script that builds a string leaves blocks of many sizes, ten times its length.
+const OVERSIZE_WITHOUT_ROOM: usize = 256 << 10;
 /// A multiple of every page size.
 const PAGE: usize = 64 << 10;
+/// A thread reports its allocations in steps of this size, because all threads share the count.
+const COUNT_STEP: usize = 64 << 10;
 
 /// The free blocks of one size. Each begins with the address of the next.
 struct FreeList {
@@ -37,9 +45,24 @@ struct FreeList {
     room: Cell<usize>,
 }
 
+static ROOM: OnceLock<Arc<Room>> = OnceLock::new();
+
 thread_local! {
     static FREE: [FreeList; CLASSES] =
         const { [const { FreeList { first: Cell::new(ptr::null_mut()), room: Cell::new(0) } }; CLASSES] };
+    static UNCOUNTED: Cell<isize> = const { Cell::new(0) };
+}
+
+/// Counts bytes that mimalloc has handed out, or has got back if negative.
+#[inline]
+fn count(bytes: isize) {
+    let uncounted = UNCOUNTED.get() + bytes;
+    if uncounted.unsigned_abs() < COUNT_STEP {
+        UNCOUNTED.set(uncounted);
+    } else {
+        UNCOUNTED.set(0);
+        count_allocation(uncounted);
+    }
 }
 
 /// One of mimalloc's sizes: multiples of 16 up to 128, and then four for each doubling.
@@ -77,13 +100,24 @@ pub(crate) fn enable() {
     FREE.with(|lists| lists.iter().for_each(|list| list.room.set(CLASS_BYTES)));
 }
 
+/// Names the room of the process's only node.
+pub(crate) fn follow(room: &Arc<Room>) {
+    ROOM.get_or_init(|| room.clone());
+}
+
+/// Whether a block goes back to the kernel when it is freed.
+#[inline]
+fn is_oversize(size: usize) -> bool {
+    size >= OVERSIZE_WITHOUT_ROOM && (size >= OVERSIZE || ROOM.get().is_some_and(|room| room.is_full()))
+}
+
 /// Returns the calling thread's cached blocks to mimalloc.
 pub(crate) fn release() {
     let mut size = 0;
     while let Some(class) = Class::of(size + 1, UNIT) {
         while let Some(block) = class.pop() {
             // SAFETY: the list has owned the block.
-            unsafe { mi_free(block.cast()) };
+            unsafe { free(block, class.size) };
         }
         size = class.size;
     }
@@ -94,12 +128,13 @@ pub(crate) fn release() {
 unsafe fn free(block: *mut u8, size: usize) {
     // SAFETY: the pages lie within the block. If the kernel refuses, mimalloc returns them later.
     unsafe {
-        if size >= OVERSIZE {
+        if is_oversize(size) {
             let skipped = block.align_offset(PAGE);
             madvise(block.add(skipped).cast(), (size - skipped) / PAGE * PAGE, MADV_DONTNEED);
         }
         mi_free(block.cast());
     }
+    count(-size.cast_signed());
 }
 
 /// The global allocator of the node's program.
@@ -110,20 +145,20 @@ pub struct CachingAllocator;
 unsafe impl GlobalAlloc for CachingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller guarantees the layout.
-        match Class::of(layout.size(), layout.align()) {
-            Some(class) => class.pop().unwrap_or_else(|| unsafe { mi_malloc(class.size).cast() }),
-            None => unsafe { MiMalloc.alloc(layout) },
-        }
+        let class = Class::of(layout.size(), layout.align());
+        class.and_then(Class::pop).unwrap_or_else(|| {
+            count(class.map_or(layout.size(), |class| class.size).cast_signed());
+            // SAFETY: the caller guarantees the layout.
+            unsafe { class.map_or_else(|| MiMalloc.alloc(layout), |class| mi_malloc(class.size).cast()) }
+        })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        let class = Class::of(layout.size(), layout.align());
+        count(class.map_or(layout.size(), |class| class.size).cast_signed());
         // SAFETY: the caller guarantees the layout.
-        match Class::of(layout.size(), layout.align()) {
-            Some(class) => unsafe { mi_zalloc(class.size).cast() },
-            None => unsafe { MiMalloc.alloc_zeroed(layout) },
-        }
+        unsafe { class.map_or_else(|| MiMalloc.alloc_zeroed(layout), |class| mi_zalloc(class.size).cast()) }
     }
 
     #[inline]
@@ -136,7 +171,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
                 unsafe { block.cast::<*mut u8>().write_unaligned(first.replace(block)) };
             }
             // SAFETY: every block comes from mimalloc.
-            _ => unsafe { free(block, layout.size()) },
+            _ => unsafe { free(block, class.map_or(layout.size(), |class| class.size)) },
         });
     }
 
@@ -144,7 +179,10 @@ unsafe impl GlobalAlloc for CachingAllocator {
         // SAFETY: the caller guarantees the block's layout, and that the new one is valid.
         unsafe {
             match [layout.size(), size].map(|size| Class::of(size, layout.align())) {
-                [None, None] if layout.size() < OVERSIZE => MiMalloc.realloc(block, layout, size),
+                [None, None] if !is_oversize(layout.size()) => {
+                    count(size.cast_signed() - layout.size().cast_signed());
+                    MiMalloc.realloc(block, layout, size)
+                }
                 [Some(old), Some(new)] if old == new => block,
                 _ => {
                     let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));

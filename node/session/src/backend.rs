@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use mizuya_cluster::{
     BatchContext, Node, RoutedCommand,
     config::Identity,
@@ -81,6 +82,8 @@ pub(crate) struct Batch {
     pub(crate) has_origins: bool,
     /// Set if the writes that have not begun are refused.
     pub(crate) lateness: Option<Lateness>,
+    /// The commands' buffer, if it is so long that a request or an entry should keep it instead of a copy.
+    pub(crate) long_input: Option<Bytes>,
 }
 
 /// Why a write that has waited is not executed (rule C10, late writes).
@@ -175,6 +178,7 @@ impl Backend {
             has_loads: !rules.loads().is_empty(),
             has_origins: rules.has_origins(),
             lateness: None,
+            long_input: None,
         }
     }
 

@@ -32,6 +32,7 @@ mod connection;
 pub mod dispatcher;
 mod jobs;
 mod log_limit;
+mod long_reads;
 mod long_reply;
 pub mod memory;
 mod port;

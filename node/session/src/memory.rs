@@ -1,8 +1,8 @@
 //! Accounts for the memory that connections hold for their clients: unread replies, unanswered commands and watched
 //! keys.
 //!
-//! All connections share one account per kind. While an account is full, each connection may hold only a little, so
-//! backpressure slows the slow client and not the others.
+//! All connections share one account per kind. While an account or the node's [`Room`] is full, each connection may
+//! hold only a little, so backpressure slows the slow client and not the others.
 //!
 //! Commands are counted as their bytes arrive, not by their announced length. A connection may hold as many bytes as
 //! remain free, so a few clients never take everything: one alone gets half, and three get a quarter each, leaving a
@@ -19,9 +19,11 @@ use std::{
     time::Duration,
 };
 
-use mizuya_limits::{Overdraft, Pool, Reservation};
+use mizuya_limits::{Overdraft, Pool, Reservation, Room};
 use mizuya_settings::memory::CLIENTS;
 use mizuya_store::clock::Millis;
+
+use crate::long_reads::LongReads;
 
 /// Smaller changes are not charged, so that small connections don't contend on the account.
 const STEP: usize = 16 << 10;
@@ -41,7 +43,7 @@ pub(crate) const REQUEST_CHARGE: usize = STEP / 64;
 const SENT_SHARE: usize = 8;
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
-/// Bytes of commands that every connection may hold without a reservation.
+/// Bytes of commands that every connection may hold without a reservation, unless the room is full.
 pub(crate) const SMALL_COMMAND: usize = 64 << 10;
 /// Bytes of watched keys that every connection may hold without a reservation.
 const SMALL_WATCH: usize = 1 << 10;
@@ -89,11 +91,11 @@ impl Account {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account is
-    /// full.
+    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account or
+    /// the room is full.
     #[inline]
-    pub(crate) fn limit(&self) -> usize {
-        if self.is_full() { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
+    fn limit(&self, room: &Room) -> usize {
+        if self.is_full() || room.is_full() { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
     }
 
     #[inline]
@@ -107,8 +109,8 @@ pub struct ClientMemory {
     pub(crate) replies: Account,
     /// Unanswered requests. Other members may keep them until they can be executed.
     pub(crate) requests: Account,
-    /// The total of `replies` from which commands with long replies wait.
-    max_replies: AtomicUsize,
+    pub(crate) room: Arc<Room>,
+    pub(crate) long_reads: Arc<LongReads>,
     /// Counts the requests whose replies are not in the output yet, because each costs time in every tick.
     pub(crate) in_flight: Account,
     /// Bytes received and not yet answered.
@@ -120,11 +122,12 @@ pub struct ClientMemory {
 
 impl ClientMemory {
     /// Creates the accounts. `max_bytes` is the budget of the entries.
-    pub fn new(max_bytes: u64) -> Self {
+    pub fn new(max_bytes: u64, room: Arc<Room>) -> Self {
         let memory = Self {
             replies: Account::new(MAX_UNREAD_WHEN_FULL),
             requests: Account::new(MAX_SENT_WHEN_FULL),
-            max_replies: AtomicUsize::new(usize::MAX),
+            room,
+            long_reads: Arc::default(),
             in_flight: Account::new(0),
             received: Pool::default(),
             waiting: Pool::default(),
@@ -142,14 +145,33 @@ impl ClientMemory {
         self.in_flight.resize(MAX_REQUESTS * REQUEST_CHARGE, 0);
     }
 
-    /// Lets unread replies grow by `bytes`, or until their account is full (rule M1, long replies).
-    pub fn allow_replies(&self, bytes: usize) {
-        self.max_replies.store(self.limit().max(self.replies.bytes.load(Ordering::Relaxed) + bytes), Ordering::Relaxed);
+    /// Whether clients that stall should give up their memory, because others wait for it or soon will.
+    pub fn is_wanted(&self) -> bool {
+        self.room.is_full() || self.long_reads.has_line()
     }
 
-    /// Whether unread replies have used up what [`Self::allow_replies`] allows.
-    pub fn has_too_many_replies(&self) -> bool {
-        self.replies.bytes.load(Ordering::Relaxed) >= self.max_replies.load(Ordering::Relaxed)
+    /// Returns the bytes of unread replies at which a connection stops executing commands.
+    #[inline]
+    pub(crate) fn max_unread(&self) -> usize {
+        self.replies.limit(&self.room)
+    }
+
+    /// Returns the bytes of unanswered requests at which a connection stops executing commands.
+    #[inline]
+    pub(crate) fn max_sent(&self) -> usize {
+        self.requests.limit(&self.room)
+    }
+
+    /// Returns the bytes of commands that a connection may hold without a reservation.
+    #[inline]
+    pub(crate) fn small_input(&self) -> usize {
+        if self.room.is_full() { MAX_SENT_WHEN_FULL } else { SMALL_COMMAND }
+    }
+
+    /// Returns the bytes that long reads may take without any room. Stalled clients may keep no more than that, or
+    /// they would stop all long reads.
+    pub(crate) fn least_for_long_reads(&self) -> usize {
+        self.limit() / 2
     }
 
     /// Returns the limit that each of the accounts has.
@@ -157,26 +179,15 @@ impl ClientMemory {
         self.replies.limit.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of unread replies.
-    pub fn reply_bytes(&self) -> usize {
-        self.replies.bytes.load(Ordering::Relaxed)
-    }
-
-    /// Returns the bytes of requests in flight, which are short-lived.
-    pub fn sent(&self) -> usize {
-        // A request may be in both accounts.
-        self.requests.bytes.load(Ordering::Relaxed).max(self.received.reserved())
-    }
-
     /// Returns the limit on one connection's queued pushes, so that a subscriber that doesn't read can't fill the
     /// account.
     pub(crate) fn push_limit(&self) -> usize {
-        self.replies.limit().min(self.limit() / 2)
+        self.max_unread().min(self.limit() / 2)
     }
 
     /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it.
     pub(crate) fn window(&self) -> usize {
-        let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
+        let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed)).min(self.room.free());
         (free / 64).clamp(WINDOW.0, WINDOW.1)
     }
 
@@ -191,7 +202,7 @@ impl ClientMemory {
     }
 }
 
-/// Memory reserved for a connection's commands beyond [`SMALL_COMMAND`]. Released on drop.
+/// Memory reserved for a connection's commands beyond [`ClientMemory::small_input`]. Released on drop.
 pub(crate) struct InputReservation {
     memory: Arc<ClientMemory>,
     reserved: Reservation,
@@ -213,7 +224,8 @@ impl InputReservation {
 
     /// Tries to grow the reservation to `bytes` in total, without waiting.
     fn try_grow(&mut self, bytes: usize) -> bool {
-        self.reserved.try_grow(bytes, self.memory.limit().saturating_sub(bytes))
+        let limit = if self.memory.room.is_full() { 0 } else { self.memory.limit().saturating_sub(bytes) };
+        self.reserved.try_grow(bytes, limit)
     }
 
     /// Grows the reservation to `bytes` in total, or queues for the pool's overdraft and returns false. `waker` is
@@ -280,35 +292,34 @@ mod tests {
 
     #[test]
     fn while_the_account_is_full_each_client_may_hold_only_a_little() {
-        let memory = ClientMemory::new(MAX_BYTES);
+        let memory = ClientMemory::new(MAX_BYTES, Arc::default());
         let mut one = 0;
         let mut other = 0;
         memory.replies.charge(&mut one, STEP - 1);
-        assert_eq!((one, memory.replies.limit()), (0, MAX_UNREAD));
+        assert_eq!((one, memory.max_unread()), (0, MAX_UNREAD));
         memory.replies.charge(&mut one, LIMIT - STEP);
         memory.replies.charge(&mut other, STEP);
-        assert_eq!((memory.replies.limit(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
+        assert_eq!((memory.max_unread(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
         memory.replies.charge(&mut one, 0);
-        assert_eq!((memory.replies.limit(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
+        assert_eq!((memory.max_unread(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
         // A full request account does not limit replies.
         let mut requests = 0;
         memory.requests.charge(&mut requests, LIMIT);
-        assert_eq!((memory.requests.limit(), memory.replies.limit()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
-        assert_eq!(memory.sent(), LIMIT);
+        assert_eq!((memory.max_sent(), memory.max_unread()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
         memory.requests.charge(&mut requests, 0);
-        assert_eq!(memory.requests.limit(), LIMIT / SENT_SHARE);
+        assert_eq!(memory.max_sent(), LIMIT / SENT_SHARE);
     }
 
     #[test]
     fn a_large_node_has_no_more_requests_in_flight_than_a_small_one() {
-        let memory = ClientMemory::new(16 << 30);
+        let memory = ClientMemory::new(16 << 30, Arc::default());
         memory.requests.charge(&mut 0, MAX_SENT);
         assert!(memory.requests.is_full());
     }
 
     #[test]
     fn clients_that_stop_in_a_long_command_leave_room_for_others() {
-        let memory = Arc::new(ClientMemory::new(MAX_BYTES));
+        let memory = Arc::new(ClientMemory::new(MAX_BYTES, Arc::default()));
         let share = || InputReservation::new(&memory, NOW);
         let mut one = share();
         let mut other = share();
@@ -316,7 +327,7 @@ mod tests {
         assert!(one.try_grow(LIMIT / 2) && !one.try_grow(LIMIT / 2 + 1));
         assert!(other.try_grow(LIMIT / 4) && !other.try_grow(LIMIT / 4 + 1));
         assert!(third.try_grow(LIMIT / 8));
-        assert_eq!(memory.sent(), LIMIT / 8 * 7);
+        assert_eq!(memory.received.reserved(), LIMIT / 8 * 7);
         assert!(!third.is_wanted());
         // One connection may always overdraw, and the next waits for it.
         assert!(one.grow(8 * LIMIT, Waker::noop(), NOW) && one.try_grow(9 * LIMIT));
@@ -325,12 +336,12 @@ mod tests {
         assert!(other.grow(LIMIT, Waker::noop(), NOW));
         assert!(!one.is_wanted());
         drop((one, other, third));
-        assert_eq!(memory.sent(), 0);
+        assert_eq!(memory.received.reserved(), 0);
     }
 
     #[test]
     fn a_client_that_overdraws_from_its_first_byte_lets_others_have_their_turn() {
-        let memory = Arc::new(ClientMemory::new(MAX_BYTES));
+        let memory = Arc::new(ClientMemory::new(MAX_BYTES, Arc::default()));
         let share = || InputReservation::new(&memory, NOW);
         let mut streaming = share();
         assert!(streaming.grow(LIMIT, Waker::noop(), NOW));
@@ -344,7 +355,7 @@ mod tests {
 
     #[test]
     fn a_client_has_to_go_on_at_a_minimum_rate() {
-        let mut share = InputReservation::new(&Arc::new(ClientMemory::new(MAX_BYTES)), NOW);
+        let mut share = InputReservation::new(&Arc::new(ClientMemory::new(MAX_BYTES, Arc::default())), NOW);
         share.until = NOW;
         share.on_client_progress(SLOWEST, NOW);
         assert_eq!(share.until(), NOW + Duration::from_secs(1));

@@ -50,8 +50,9 @@ impl Port {
     pub fn new(backend: Arc<Backend>, access: Arc<Access>, control_pulse: Arc<Pulse>) -> Self {
         // Each generation of a node has its own range of ids, below 2⁵³ so that JavaScript and Lua can represent them.
         let first_id = (backend.identity().generation.0 % (1 << 20) + 1) << 32;
+        let memory = backend.node().memory();
         Self {
-            memory: Arc::new(ClientMemory::new(backend.node().memory().max_bytes())),
+            memory: Arc::new(ClientMemory::new(memory.max_bytes(), memory.room().clone())),
             access,
             clients: Clients::new(first_id),
             command_stats: CommandStats::default(),
@@ -127,7 +128,8 @@ impl Port {
     /// Returns whether a connection was closed.
     pub fn shed_clients(&self, shedding: Shedding) -> bool {
         self.backend.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
-        let shed = self.clients.select_for_shedding(shedding, self.memory.limit(), self.backend.clock().now);
+        let shed =
+            self.clients.select_for_shedding(shedding, self.memory.least_for_long_reads(), self.backend.clock().now);
         for id in &shed {
             self.backend.host().signal(*id, LateReply::Close);
         }

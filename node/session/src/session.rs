@@ -32,7 +32,7 @@ mod waits;
 
 use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
 use mizuya_store::{
     clock::Millis,
@@ -244,7 +244,9 @@ impl Session {
     /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
         let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
-        let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes();
+        let reserved = self.outbox.long_reader.as_ref().map_or(0, |reader| reader.reserved());
+        let elsewhere = self.outbox.queue.remote_bytes().min(reserved);
+        let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
         self.client.set_held(bytes, || self.port.backend.clock().now);
     }
@@ -269,17 +271,14 @@ impl Session {
     }
 
     /// Executes the commands in `input` as far as limits allow. Returns the number of bytes consumed. `judge` is called
-    /// with the time if there is anything to execute.
-    pub(crate) fn process(&mut self, input: &[u8], judge: impl FnOnce(Millis, &Port) -> Writes) -> usize {
-        self.outbox.continue_long_reply(&self.port);
-        self.finish_timing();
-        self.yields = false;
-        self.loads.release_if_answered(&self.outbox.queue);
-        self.outbox.charge_memory(&self.port.memory);
-        self.refresh_login();
-        if self.gets_pushes() {
-            self.receive_pushes();
-        }
+    /// with the time if there is anything to execute. `owner` has the input if it is long.
+    pub(crate) fn process(
+        &mut self,
+        input: &[u8],
+        owner: Option<&Bytes>,
+        judge: impl FnOnce(Millis, &Port) -> Writes,
+    ) -> usize {
+        self.catch_up();
         if input.is_empty() && self.waits.is_empty() {
             self.client.set_buffered(0, self.outbox.queue.output.remaining());
             self.has_unprocessed_input = false;
@@ -291,6 +290,7 @@ impl Session {
             Writes::Hold => return 0,
             Writes::Refuse(lateness) => batch.lateness = Some(lateness),
         }
+        batch.long_input = owner.cloned();
         let was_answered = self.outbox.queue.is_empty() && !self.outbox.has_output();
         let mut executed = 0;
         let mut last = None;
@@ -367,6 +367,24 @@ impl Session {
         self.yields = batch.effects.exceeds_time_slice();
         self.port.backend.finish(batch);
         taken
+    }
+
+    /// Handles what has happened since the last commands: replies, pushes and changes of users.
+    #[allow(clippy::inline_always)] // a part of `process`, which runs for each read
+    #[inline(always)]
+    fn catch_up(&mut self) {
+        self.outbox.continue_long_reply(&self.port);
+        self.finish_timing();
+        self.yields = false;
+        if let Some(reader) = &mut self.outbox.long_reader {
+            reader.begin_round();
+        }
+        self.loads.release_if_answered(&self.outbox.queue);
+        self.outbox.charge_memory(&self.port.memory);
+        self.refresh_login();
+        if self.gets_pushes() {
+            self.receive_pushes();
+        }
     }
 
     /// Picks up changed users, and ends the connection if its user was removed.

@@ -38,7 +38,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "long_read_starts_without_room",
-        "scenarios::gathers::a_long_read_waits_while_unread_replies_fill_their_account_and_the_process_has_no_room",
+        "scenarios::gathers::without_room_long_reads_wait_in_turn_until_an_unread_reply_is_gone",
     ),
     mutant("requests_in_flight_are_unlimited", "scenarios::sessions::many_deep_pipelines_take_turns"),
     mutant("peers_starve_clients", "scenarios::sessions::a_full_log_delays_no_write_behind_later_ones_of_a_peer"),
@@ -450,10 +450,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "large_values_are_written_without_waiting",
         "scenarios::transactions::scripts_that_create_large_values_wait_for_eviction",
     ),
-    mutant(
-        "costly_command_runs_without_room",
-        "scenarios::transactions::commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process",
-    ),
     // M6: slow lane
     mutant(
         "slow_commands_never_wait",
@@ -468,6 +464,15 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::overload::a_slow_write_starts_only_if_its_client_has_not_given_it_up",
     ),
     mutant("slow_pipeline_keeps_its_place", "scenarios::overload::pipelines_of_slow_commands_take_turns"),
+    // M7: room
+    mutant(
+        "costly_command_runs_without_room",
+        "scenarios::transactions::commands_that_copy_a_long_reply_wait_while_their_primary_has_no_room",
+    ),
+    mutant(
+        "script_heap_ignores_the_room",
+        "scenarios::transactions::a_script_that_outgrows_the_room_is_undone_and_waits_while_small_scripts_run",
+    ),
     // M5: memory of tasks
     mutant(
         "reads_are_not_reserved",

@@ -1,6 +1,7 @@
 //! Reads that take one request for each member (rule F6, gathered reads).
 
 use bytes::BytesMut;
+use mizuya_limits::Allowance;
 use mizuya_settings::Isolation;
 use mizuya_store::resp::Reply;
 
@@ -56,14 +57,12 @@ fn after_a_declined_list_the_commands_are_repeated_and_the_next_gather_is_skippe
     }
 }
 
-/// Returns a cluster whose first node is near its memory limit, and an `MGET` for which that node copies 4 MB.
-fn without_room() -> (Cluster, String) {
+/// Returns a cluster in which one node has no room for new work, and an `MGET` for which the first node copies 4 MB.
+fn without_room(host: usize) -> (Cluster, String) {
     let spec = ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES };
     let (mut cluster, [own, ..]) = with_keys(Cluster::seeded(spec, 4));
     cluster.ask(0, &format!("SETRANGE {own} 4000 x"));
-    let process = cluster.nodes.process(0).unwrap();
-    process.port.memory().allow_replies(0);
-    process.node.memory().allow_replies(0);
+    cluster.nodes.node(host).unwrap().memory().room().set(Allowance { new_work: 0, ..Allowance::UNLIMITED });
     (cluster, format!("MGET {}", [own.as_str(); 1000].join(" ")))
 }
 
@@ -75,28 +74,27 @@ fn send_and_stall(cluster: &mut Cluster, host: usize, command: &str) -> u64 {
     socket
 }
 
-/// Rule M1, long replies.
+/// Rule M1, long replies. It makes no difference which member holds the reply.
 #[test]
-fn a_long_read_waits_while_unread_replies_fill_their_account_and_the_process_has_no_room() {
-    let (mut cluster, mget) = without_room();
-    let commands = [&mget, &mget, &mget, "MGET a b c", "HRANDFIELD h -1000", "EVAL return(1) 0"];
-    let sockets = commands.map(|command| send_and_stall(&mut cluster, 0, command));
-    assert_eq!(sockets.map(|socket| cluster.read_bytes(socket).is_empty()), [false, false, true, false, true, true]);
-    cluster.close_socket(sockets[0]);
-    cluster.run_for(300);
-    assert!(cluster.read_bytes(sockets[2]).starts_with(b"*1000\r\n$4001\r\n"));
-}
-
-/// Rule M1, long replies. The server makes the stream wait.
-#[test]
-fn a_reply_for_another_member_counts_against_the_allowance_until_it_is_fetched_or_dropped() {
-    let (mut cluster, mget) = without_room();
-    let has_too_many = |cluster: &Cluster| cluster.nodes.node(0).unwrap().memory().has_too_many_replies();
-    let stalled = send_and_stall(&mut cluster, 1, &mget);
-    assert!(has_too_many(&cluster));
-    cluster.close_socket(stalled);
-    cluster.run_for(300);
-    assert!(!has_too_many(&cluster));
+fn without_room_long_reads_wait_in_turn_until_an_unread_reply_is_gone() {
+    for host in [0, 1] {
+        let (mut cluster, mget) = without_room(host);
+        let commands = [&mget, &mget, "MGET a b c", "HRANDFIELD h -1000", &mget, "EVAL return(1) 0"];
+        let sockets = commands.map(|command| send_and_stall(&mut cluster, host, command));
+        let mut have_begun = [false; 6];
+        let mut observe = |cluster: &mut Cluster| {
+            cluster.run_for(300);
+            std::iter::zip(&mut have_begun, sockets)
+                .filter(|(has_begun, _)| !**has_begun)
+                .for_each(|(has_begun, socket)| *has_begun = !cluster.read_bytes(socket).is_empty());
+            have_begun
+        };
+        assert_eq!(observe(&mut cluster), [true, false, true, false, false, false]);
+        cluster.close_socket(sockets[0]);
+        assert_eq!(observe(&mut cluster), [true, true, true, false, false, false]);
+        cluster.close_socket(sockets[1]);
+        assert_eq!(observe(&mut cluster), [true, true, true, true, true, false]);
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use mizuya_limits::Allowance;
 use mizuya_store::{partition::partition_of, resp::Reply};
 
 use super::failures::hosts_of;
@@ -222,27 +223,23 @@ fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_pro
         let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         cluster.ask(primary, "SETRANGE {t} 700000 x");
         cluster.run_for(500);
-        cluster.nodes.node(primary).unwrap().memory().set_process_room(1);
+        cluster.nodes.node(primary).unwrap().memory().set_near_limit(true);
         let sockets = ["1", "2"].map(|number| {
             let socket = cluster.open_socket(primary, usize::MAX);
             cluster.send_bytes(socket, format!("{}\nPING\n", commands.replace('#', number)).as_bytes());
             socket
         });
         let finished_within = |cluster: &mut Cluster, millis| {
-            // With so many checks, the debt of the process is forgiven long before the sum of the growth.
-            for _ in 0..millis {
-                cluster.run_for(1);
-                cluster.nodes.node(primary).unwrap().memory().set_process_room(0);
-            }
+            cluster.run_for(millis);
             sockets.into_iter().filter(|socket| cluster.read_bytes(*socket).ends_with(b"+PONG\r\n")).count()
         };
         assert_eq!([200, 1000].map(|millis| finished_within(&mut cluster, millis)), [1, 1], "{commands}");
     }
 }
 
-/// Rule M4, growth. A primary's own clients read lists under another limit (rule M1, long replies).
+/// Rule M7, room.
 #[test]
-fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
+fn commands_that_copy_a_long_reply_wait_while_their_primary_has_no_room() {
     let mget = format!("MGET {}", ["{t}"; 100].join(" "));
     let with_write = format!("MULTI\nINCR {{t}}count\n{}EXEC", "GET {t}\n".repeat(100));
     let isolated = format!("WATCH other\nMULTI\n{mget}\nEXEC");
@@ -251,20 +248,42 @@ fn commands_that_copy_a_long_reply_take_turns_near_the_limit_of_the_process() {
         let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         cluster.ask(primary, "SETRANGE {t} 3999 x");
         cluster.run_for(500);
-        cluster.nodes.node(primary).unwrap().memory().set_process_room(1);
-        let sockets = [command, command, "STRLEN {t}"].map(|command| {
+        cluster.nodes.node(primary).unwrap().memory().room().set(Allowance::NONE);
+        let sockets = [command, "STRLEN {t}"].map(|command| {
             let socket = cluster.open_socket(replica, usize::MAX);
             cluster.send_bytes(socket, format!("{command}\n").as_bytes());
             cluster.run_for(300);
             socket
         });
-        let [first, second, short] = sockets.map(|socket| cluster.read_bytes(socket).len());
-        assert_eq!((first > 400_000, second > 4000, short), (true, false, ":4000\r\n".len()), "{command:.20}");
+        let [long, short] = sockets.map(|socket| cluster.read_bytes(socket).len());
+        assert_eq!((long > 4000, short), (false, ":4000\r\n".len()), "{command:.20}");
 
-        cluster.nodes.node(primary).unwrap().memory().set_process_room(1 << 30);
+        cluster.nodes.node(primary).unwrap().memory().room().set(Allowance::UNLIMITED);
         cluster.run_for(300);
-        assert!(cluster.read_bytes(sockets[1]).len() > 400_000, "{command:.20}");
+        assert!(cluster.read_bytes(sockets[0]).len() > 400_000, "{command:.20}");
     }
+}
+
+/// Rule M7, room.
+#[test]
+fn a_script_that_outgrows_the_room_is_undone_and_waits_while_small_scripts_run() {
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 745);
+    let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+    let room = cluster.nodes.node(primary).unwrap().memory().room().clone();
+    room.set(Allowance { new_work: 0, begun_work: 1 << 20 });
+    let script = |bytes: usize| {
+        format!("EVAL \"local n = redis.call('INCR', KEYS[1]) pcall(string.rep, 'x', {bytes}) return n\" 1 {{t}}\n")
+    };
+    let [hungry, small] = [1_200_000, 10].map(|bytes| {
+        let socket = cluster.open_socket(replica, usize::MAX);
+        cluster.send_bytes(socket, script(bytes).as_bytes());
+        cluster.run_for(300);
+        socket
+    });
+    assert_eq!([hungry, small].map(|socket| cluster.read_bytes(socket)), [&b""[..], b":1\r\n"]);
+    room.set(Allowance::UNLIMITED);
+    cluster.run_for(300);
+    assert_eq!(cluster.read_bytes(hungry), &b":2\r\n"[..]);
 }
 
 /// Rule M5, memory of tasks. Each command may copy more than the pool of 1 MiB, although its keys are missing.
@@ -340,7 +359,7 @@ fn long_lists_of_keys_are_collected_one_after_another() {
     }
     cluster.run_for(500);
     cluster.world.network.extra_delay[1][0] += 20;
-    cluster.nodes.node(0).unwrap().memory().set_process_room(0);
+    cluster.nodes.node(0).unwrap().memory().room().set(Allowance { new_work: 0, ..Allowance::UNLIMITED });
     cluster.answers.clear();
     for _ in 0..4 {
         cluster.begin(0, &words("KEYS *"));

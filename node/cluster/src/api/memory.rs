@@ -1,7 +1,8 @@
 //! Memory usage and limits.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
+use mizuya_limits::Room;
 use mizuya_store::{
     entries::{DefragCursor, PageUsage},
     partition::Partition,
@@ -15,15 +16,10 @@ pub struct MemoryApi<'a> {
     pub(crate) node: &'a Node,
 }
 
-impl MemoryApi<'_> {
+impl<'a> MemoryApi<'a> {
     /// Returns the accounted bytes of all entries.
     pub fn bytes(self) -> u64 {
         self.node.shared.partitions.bytes()
-    }
-
-    /// Returns the bytes of the changes that replicas have not confirmed yet.
-    pub fn log_bytes(self) -> usize {
-        self.node.shared.partitions.log_bytes()
     }
 
     /// Returns the bytes that entries may currently take.
@@ -36,26 +32,14 @@ impl MemoryApi<'_> {
         self.node.shared.partitions.set_budget(bytes);
     }
 
-    /// Sets the bytes by which the process may grow until it is near its limit (rule M4, growth).
-    pub fn set_process_room(self, bytes: u64) {
-        self.node.shared.partitions.set_process_room(bytes);
-        self.node.shared.task_resources.set_short_of_memory(bytes == 0);
+    /// Returns the account for short-lived memory (rule M7, room).
+    pub fn room(self) -> &'a Arc<Room> {
+        &self.node.shared.partitions.room
     }
 
-    /// Lets the replies for other members copy this many bytes more than they hold now (rule M1, long replies).
-    pub fn allow_replies(self, bytes: usize) {
-        let outboxes = &self.node.shared.outboxes;
-        outboxes.max_copied.store(outboxes.copied.reserved() + bytes, Ordering::Relaxed);
-    }
-
-    /// Returns the bytes that the replies for other members have copied from the store.
-    pub fn reply_bytes(self) -> usize {
-        self.node.shared.outboxes.copied.reserved()
-    }
-
-    /// Whether the messages of other members must wait for the next [`Self::allow_replies`].
-    pub fn has_too_many_replies(self) -> bool {
-        self.node.shared.outboxes.has_copied_too_much()
+    /// Slows down the commands that store much more than they send, or lets them go on (rule M4, growth).
+    pub fn set_near_limit(self, is_near: bool) {
+        self.node.shared.partitions.set_near_limit(is_near);
     }
 
     /// Returns the current `max_memory`, in bytes.

@@ -3,7 +3,7 @@
 //! An allocator can reuse freed memory for another size class only when a whole page is free. If value sizes shift over
 //! time, old entries pin such pages, and the process can use two or three times the accounted memory. Defragmentation
 //! frees those pages, but more slowly than clients can write. So the budget is cut while the process is near its limit,
-//! and restored afterwards.
+//! and restored afterwards. [Short-lived](super::short_lived) memory causes no cut: it gets an allowance, and waits.
 //!
 //! After its limit was lowered, a process is too large until eviction and defragmentation catch up. A cut for that
 //! excess would evict entries that fit. So while the process shrinks, only the limit that the kernel enforces can cause
@@ -11,18 +11,23 @@
 
 use std::time::Duration;
 
+use mizuya_limits::{Allocated, Allowance};
 use mizuya_settings::memory::headroom;
 use mizuya_store::clock::Millis;
+
+use super::short_lived::{Sample, ShortLived};
 
 // The thresholds are thousandths of the headroom that the process uses, beyond the budget of its entries.
 /// Below this, the budget is restored.
 const GIVE_BELOW: u64 = 333;
-/// Above this, the budget is cut.
+/// Above this, new work waits, and lasting memory cuts the budget.
 const CUT_ABOVE: u64 = 500;
-/// Above this, heavy writers are throttled.
+/// Above this, work that has begun waits too, and heavy writers are throttled.
 const SLOW_ABOVE: u64 = 733;
 /// Above this, any client that holds memory may be shed.
 const DROP_ABOVE: u64 = 867;
+/// However much memory is lasting, new work may take this fraction of the headroom, and work that has begun twice that.
+const LEAST_ROOM: u64 = 8;
 /// The budget is cut again when the process has grown by this fraction of the headroom.
 const STEPS: u64 = 77;
 /// The budget is never cut below 1/4 of its configured value.
@@ -61,7 +66,7 @@ impl Scale {
 }
 
 /// The state of the budget controller. All sizes are in bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Headroom {
     scale: Scale,
     max: u64,
@@ -69,6 +74,7 @@ pub struct Headroom {
     /// Resident memory at the last cut. `None` if the process has been below the threshold since.
     cut_at: Option<u64>,
     shrinking: Option<Shrinking>,
+    short_lived: ShortLived,
 }
 
 /// The progress of a process towards a lower limit.
@@ -84,7 +90,8 @@ struct Shrinking {
 impl Headroom {
     /// Creates a controller for a process that must stay below `limit`, and whose entries may use at most `max`.
     pub fn new(limit: u64, max: u64) -> Self {
-        Self { scale: Scale::new(limit, max), max, budget: max, cut_at: None, shrinking: None }
+        let scale = Scale::new(limit, max);
+        Self { scale, max, budget: max, cut_at: None, shrinking: None, short_lived: ShortLived::default() }
     }
 
     /// Switches to other limits.
@@ -92,7 +99,8 @@ impl Headroom {
         let ceiling = self.ceiling();
         let shrinking = Shrinking { ceiling, smallest: u64::MAX, deadline: now + SHRINK_TIMEOUT };
         let budget = self.budget.clamp(max / FLOOR, max);
-        *self = Self { budget, shrinking: (limit < ceiling.limit).then_some(shrinking), ..Self::new(limit, max) };
+        let shrinking = (limit < ceiling.limit).then_some(shrinking);
+        *self = Self { budget, shrinking, short_lived: self.short_lived.clone(), ..Self::new(limit, max) };
     }
 
     /// Tracks a process whose limit was lowered, until it fits or stops shrinking. `container` is the limit that the
@@ -139,12 +147,8 @@ impl Headroom {
 
     /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.
     pub fn defrag_bytes(&self, resident: u64) -> u64 {
-        (self.room(resident) / 4).min(self.scale.headroom / 10).max(self.step())
-    }
-
-    /// Returns by how many bytes the process may grow until it is [near its limit](Self::is_near_limit).
-    pub fn room(&self, resident: u64) -> u64 {
-        self.ceiling().at(SLOW_ABOVE).saturating_sub(resident)
+        let room = self.ceiling().at(SLOW_ABOVE).saturating_sub(resident);
+        (room / 4).min(self.scale.headroom / 10).max(self.step())
     }
 
     pub fn limit(&self) -> u64 {
@@ -177,34 +181,39 @@ impl Headroom {
         if self.is_near_limit(resident) { 0 } else { (self.ceiling().limit - resident) / 2 }
     }
 
-    /// Returns how many bytes the replies for the node's own clients may grow before the next measurement. These
-    /// clients can wait, so the allowance ends where entries would be evicted for them.
-    pub fn reply_allowance(&self, resident: u64) -> usize {
-        (self.ceiling().at(CUT_ABOVE).saturating_sub(resident) / 2) as usize
+    /// Records what the process has allocated, of which `accounted` bytes are entries. Call this before the methods
+    /// that follow.
+    pub fn observe(&mut self, resident: u64, allocated: Allocated, accounted: u64, now: Millis) {
+        let had_room = self.allowance(resident).new_work + (allocated.now - allocated.lowest) > 0;
+        let [bytes, lowest] = [allocated.now, allocated.lowest].map(|bytes| bytes - accounted as i64);
+        let is_inconclusive = had_room && resident >= self.ceiling().at(GIVE_BELOW);
+        self.short_lived.record(Sample { now: bytes, lowest, is_inconclusive }, now);
     }
 
-    /// Returns how many bytes the replies for other members may grow before the next measurement. A stream can't wait
-    /// for their clients, whose fetches it carries too. So the allowance lasts until such replies are dropped.
-    pub fn peer_reply_allowance(&self, resident: u64) -> usize {
-        // Other clients' commands wait in the same stream, behind thousands of reads.
-        const LEAST: u64 = 1 << 20;
-        (self.ceiling().at(DROP_ABOVE).saturating_sub(resident) / 2).max(LEAST) as usize
-    }
-
-    /// Returns the clients that must be shed to avoid an OOM kill. The fewer entries there are, the less eviction can
-    /// help, and the earlier shedding begins.
-    pub fn shedding(&self, resident: u64, accounted: u64) -> Option<Shedding> {
-        if resident > self.ceiling().at(DROP_ABOVE) || self.is_near_limit(resident) && accounted < self.max / 2 {
-            return Some(Shedding::Any);
-        }
-        (self.is_short(resident) && accounted < self.max / 4 * 3).then_some(Shedding::Stalled)
-    }
-
-    /// Returns the size that [`Self::budget_for`] should react to. Memory that doesn't [last](super::lasting) counts
-    /// only as far as it takes the process [near its limit](Self::is_near_limit).
-    pub fn relevant_size(&self, resident: u64, lasting: u64) -> u64 {
+    /// Returns how much the process may allocate until the next measurement.
+    pub fn allowance(&self, resident: u64) -> Allowance {
         let ceiling = self.ceiling();
-        lasting.max(resident.saturating_sub(ceiling.at(SLOW_ABOVE) - ceiling.at(CUT_ABOVE)))
+        let until = |threshold| ceiling.at(threshold) as i64 - resident as i64;
+        let least = |shares| {
+            let unused = (shares * ceiling.headroom / LEAST_ROOM) as i64 - self.short_lived.bytes() as i64;
+            unused.min(until(DROP_ABOVE))
+        };
+        Allowance { new_work: until(CUT_ABOVE).max(least(1)), begun_work: until(SLOW_ABOVE).max(least(2)) }
+    }
+
+    /// Whether any client that holds memory may be shed, to avoid an OOM kill.
+    pub fn is_at_limit(&self, resident: u64) -> bool {
+        resident > self.ceiling().at(DROP_ABOVE)
+    }
+
+    /// Returns the size that [`Self::budget_for`] should react to, which leaves short-lived memory out. Only a process
+    /// that is [at its limit](Self::is_at_limit) evicts for that too, because an OOM kill would cost all entries.
+    pub fn lasting_size(&self, resident: u64) -> u64 {
+        let [cut, slow, drop] = [CUT_ABOVE, SLOW_ABOVE, DROP_ABOVE].map(|threshold| self.ceiling().at(threshold));
+        let kept = resident.saturating_sub(self.short_lived.bytes());
+        // The pages of a burst may explain an excess, but never make room for more entries.
+        let not_returned = self.short_lived.recently_freed().min(slow - cut).min(kept.saturating_sub(cut));
+        (kept - not_returned).max(resident.saturating_sub(drop - cut))
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -255,11 +264,45 @@ mod tests {
         assert_eq!(headroom.budget_for(2000, 500), MAX / FLOOR);
     }
 
-    #[test]
-    fn short_lived_memory_cuts_only_by_what_takes_the_process_near_its_limit() {
+    /// Returns the controller of a full node, whose process had 800 bytes before a burst of these sizes.
+    fn after_burst(sizes: &[u64]) -> Headroom {
         let mut headroom = Headroom::new(LIMIT, MAX);
-        let budgets = [870, 920, 930].map(|resident| headroom.budget_for(headroom.relevant_size(resident, 800), 700));
-        assert_eq!(budgets, [700, 700, 690]);
+        for bytes in [0].iter().chain(sizes) {
+            let now = 750 + *bytes as i64;
+            headroom.observe(800 + bytes, Allocated { now, lowest: now }, MAX, Millis(0));
+        }
+        headroom
+    }
+
+    #[test]
+    fn short_lived_memory_cuts_only_by_what_takes_the_process_to_its_limit() {
+        let budget = |sizes: &[u64], resident| {
+            let mut headroom = after_burst(sizes);
+            headroom.budget_for(headroom.lasting_size(resident), MAX)
+        };
+        assert_eq!([budget(&[120], 920), budget(&[160], 960), budget(&[170], 970)], [700, 700, 691]);
+        // Freed memory is not returned at once. But it doesn't explain more than the burst has taken.
+        assert_eq!([budget(&[100, 0], 900), budget(&[20, 0], 900)], [700, 670]);
+    }
+
+    #[test]
+    fn new_work_waits_before_begun_work_does_and_lasting_memory_leaves_both_a_share() {
+        let allowance = |sizes: &[u64], resident| {
+            let Allowance { new_work, begun_work } = after_burst(sizes).allowance(resident);
+            [new_work, begun_work]
+        };
+        assert_eq!([allowance(&[], 800), allowance(&[60], 860)], [[50, 120], [-10, 60]]);
+        assert_eq!([allowance(&[], 870), allowance(&[], 950), allowance(&[], 970)], [[37, 75], [11, 11], [-9, -9]]);
+    }
+
+    #[test]
+    fn only_memory_that_keeps_the_room_full_for_seconds_costs_entries() {
+        for (drains_to, expected) in [(40, 700), (70, 680)] {
+            let mut headroom = after_burst(&[]);
+            let allocated = Allocated { now: 750 + 70, lowest: 750 + drains_to };
+            (1..60).for_each(|second| headroom.observe(870, allocated, MAX, Millis(second * 1000)));
+            assert_eq!(headroom.budget_for(headroom.lasting_size(870), MAX), expected);
+        }
     }
 
     #[test]
@@ -308,28 +351,12 @@ mod tests {
     }
 
     #[test]
-    fn the_streams_of_other_members_keep_moving_at_the_limit() {
-        let headroom = Headroom::new(2000 << 20, 1700 << 20);
-        assert_eq!([1860, 1960, 2000].map(|mib| headroom.peer_reply_allowance(mib << 20) >> 20), [50, 1, 1]);
-    }
-
-    #[test]
     fn a_large_process_may_use_half_of_its_headroom_before_a_cut() {
         let mut headroom = Headroom::new(2000, 1700);
         assert!(!headroom.is_short(1850));
         assert_eq!([1850, 1860].map(|resident| headroom.budget_for(resident, 1700)), [1700, 1690]);
         let large = Headroom::new(2000 << 20, 1700 << 20);
         assert_eq!([1790, 1810].map(|mib| large.may_be_fragmented(mib << 20, 1700 << 20)), [false, true]);
-    }
-
-    #[test]
-    fn clients_are_shed_earlier_when_entries_are_not_what_fills_the_process() {
-        let headroom = Headroom::new(LIMIT, MAX);
-        let with = |entries| [850, 900, 950, 970].map(|resident| headroom.shedding(resident, entries));
-        let [stalled, any] = [Shedding::Stalled, Shedding::Any].map(Some);
-        assert_eq!(with(700), [None, None, None, any]);
-        assert_eq!(with(500), [None, stalled, stalled, any]);
-        assert_eq!(with(300), [None, stalled, any, any]);
     }
 
     #[test]

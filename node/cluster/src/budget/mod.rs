@@ -2,8 +2,8 @@
 
 pub(crate) mod account;
 pub mod headroom;
-pub mod lasting;
 pub(crate) mod load_plan;
 pub mod lottery;
 pub(crate) mod pinned_room;
 pub(crate) mod plan;
+pub mod short_lived;

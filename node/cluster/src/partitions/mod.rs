@@ -16,16 +16,20 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use mizuya_limits::Room;
 use mizuya_settings::memory::{COLLECTION, LOGS, VALUE, pinned_reserve_end};
 use mizuya_store::{
     clock::Millis,
-    commands::{Args, Database, command_table::Command},
+    commands::{
+        Args, Database,
+        command_table::{Command, Cost},
+    },
     entries::{
         Discarded, HashOrder, Key, LookupHint, Victims,
         statistics::{
@@ -98,9 +102,12 @@ pub(crate) struct Partitions {
     log_bytes: AtomicUsize,
     /// Bytes that costly commands have allocated since memory was last within its limits (rule M4, growth).
     growth: AtomicUsize,
-    /// Bytes by which the process may grow until it is near its limit. Evicting short values frees no whole pages for a
-    /// long one, so the accounted bytes don't tell. Negative if commands have allocated more since it was set.
-    process_room: AtomicI64,
+    /// The process is near its limit. Evicting short values frees no whole pages for a long one, so the accounted bytes
+    /// don't tell.
+    is_near_limit: AtomicBool,
+    pub(crate) room: Arc<Room>,
+    /// A long reply of a costly command has found the room full, and no tick has found it otherwise since.
+    has_filled_room: AtomicBool,
     /// Bytes of large changes that wait for their commit (rule X2, private copies).
     pub(crate) uncommitted: Arc<AtomicUsize>,
 }
@@ -130,7 +137,7 @@ impl Drop for DeferredCharge<'_> {
 }
 
 impl Partitions {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, room: Arc<Room>) -> Self {
         let seed = config.hash_seed;
         let default_map = Bytes::copy_from_slice(config.identity.default_map.as_bytes());
         let events = Arc::<Events>::default();
@@ -158,7 +165,9 @@ impl Partitions {
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
             growth: AtomicUsize::new(0),
-            process_room: AtomicI64::new(i64::MAX),
+            is_near_limit: AtomicBool::new(false),
+            room,
+            has_filled_room: AtomicBool::new(false),
             uncommitted: Arc::default(),
         }
     }
@@ -381,8 +390,9 @@ impl Partitions {
     /// tick.
     pub(crate) fn set_log_bytes(&self, bytes: usize) {
         self.log_bytes.store(bytes, Ordering::Relaxed);
+        self.has_filled_room.fetch_and(self.room.is_full(), Ordering::Relaxed);
         if bytes <= self.max_log_bytes() && !self.far_over_budget() {
-            let has_room = self.process_room.load(Ordering::Relaxed) > 0 || mutant!("growth_ignores_the_process");
+            let has_room = !self.is_near_limit.load(Ordering::Relaxed) || mutant!("growth_ignores_the_process");
             let settled = if has_room { usize::MAX } else { self.max_value() / SLOW_GROWTH_TICKS };
             self.growth.fetch_sub(self.growth.load(Ordering::Relaxed).min(settled), Ordering::Relaxed);
         }
@@ -391,29 +401,27 @@ impl Partitions {
     /// Records that a command has allocated this many bytes without evicting for them in advance.
     pub(crate) fn count_growth(&self, bytes: usize) {
         if bytes > MIN_GROWTH {
-            self.process_room.fetch_sub(bytes as i64, Ordering::Relaxed);
             self.growth.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
-    /// Records that a reply has copied this many bytes. They exist twice while the reply is encoded.
+    pub(crate) fn set_near_limit(&self, is_near: bool) {
+        self.is_near_limit.store(is_near, Ordering::Relaxed);
+    }
+
+    /// Records that a costly command has made a reply of this many bytes.
     pub(crate) fn count_reply(&self, bytes: usize) {
-        if bytes > MIN_GROWTH {
-            self.process_room.fetch_sub(2 * bytes as i64, Ordering::Relaxed);
+        if bytes > MIN_GROWTH && self.room.is_full() {
+            self.has_filled_room.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Sets the room of the process. Without any, what commands have taken beyond it is forgiven only step by step.
-    pub(crate) fn set_process_room(&self, bytes: u64) {
-        let step = (self.max_value() / SLOW_GROWTH_TICKS) as i64;
-        let room = if bytes > 0 { bytes as i64 } else { self.process_room.load(Ordering::Relaxed).min(-step) + step };
-        self.process_room.store(room, Ordering::Relaxed);
-    }
-
-    /// Whether costly commands must wait for [`Self::set_process_room`] (rule M4, growth).
+    /// Whether commands that may allocate much must wait until memory is freed (rule M7, room). A list was admitted by
+    /// its client's node. What a costly command needs shows only afterwards, and most need little.
     #[inline]
-    pub(crate) fn is_out_of_room(&self) -> bool {
-        self.process_room.load(Ordering::Relaxed) < 0 && !mutant!("costly_command_runs_without_room")
+    pub(crate) fn is_out_of_room(&self, cost: Cost) -> bool {
+        let is_filled = || self.has_filled_room.load(Ordering::Relaxed) && self.room.is_full();
+        (self.room.is_exhausted() || cost == Cost::Large && is_filled()) && !mutant!("costly_command_runs_without_room")
     }
 
     /// Whether costly writes must wait until eviction and replication have caught up (rule M4, growth).

@@ -12,12 +12,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
 use bytes::Buf;
-use mizuya_limits::Pool;
 use mizuya_store::{
     clock::Clock,
     commands::{MAX_VALUE_BYTES, transaction::MAX_PROCESSED_BYTES},
@@ -30,7 +29,7 @@ use smallvec::SmallVec;
 use self::{outbox::Outbox, pacing::Floor, relays::Relays};
 use crate::{
     budget::headroom::Shedding,
-    effects::{Effects, MAX_WORK_AT_ONCE},
+    effects::Effects,
     membership::member::MemberName,
     protocol::{
         forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
@@ -53,9 +52,6 @@ pub(crate) struct Outboxes {
     pub(crate) relays: Mutex<Relays>,
     /// Whether any outbox may have a relayed path. Without one, senders need no lock to find that out.
     uses_relays: AtomicBool,
-    /// The bytes that buffered replies have copied from the store, and their limit.
-    pub(crate) copied: Pool,
-    pub(crate) max_copied: AtomicUsize,
 }
 
 impl Outboxes {
@@ -66,8 +62,6 @@ impl Outboxes {
             floor: Mutex::new(Floor::new(min_transfer_rate)),
             relays: Mutex::default(),
             uses_relays: AtomicBool::new(false),
-            copied: Pool::default(),
-            max_copied: AtomicUsize::new(usize::MAX),
         }
     }
 
@@ -239,16 +233,10 @@ impl Outboxes {
             let outcome = Forwarded::Reply { bytes: reply.into_bytes(), near_cache_ms };
             return self.send(&name, Message::Forwarded { id, outcome }, effects);
         }
-        let copied = self.copied.count(reply.copied_bytes());
-        // Above the limit the time slice ends, so that the stream can wait.
-        effects.work += copied.amount() + if self.has_copied_too_much() { MAX_WORK_AT_ONCE } else { 0 };
-        if self.outbox(&name).buffer_reply(id, reply, copied) {
+        effects.work += reply.copied_bytes();
+        if self.outbox(&name).buffer_reply(id, reply) {
             effects.wake_peer(&name);
         }
-    }
-
-    pub(crate) fn has_copied_too_much(&self) -> bool {
-        self.copied.reserved() > self.max_copied.load(Ordering::Relaxed)
     }
 
     /// Handles a peer's request for the next `bytes` of a buffered reply.

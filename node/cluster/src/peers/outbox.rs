@@ -6,7 +6,6 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use mizuya_limits::Reservation;
 use mizuya_store::{
     clock::Millis,
     compression::{Dictionary, DictionaryId},
@@ -46,7 +45,6 @@ pub(crate) struct Outbox {
 
 struct BufferedReply {
     reply: OutputBuffer,
-    _copied: Reservation,
     /// The peer has fetched a part of the reply.
     is_begun: bool,
     /// The time of the first tick since the reply was buffered or last fetched.
@@ -240,12 +238,12 @@ impl Outbox {
     }
 
     /// Buffers a reply until the peer fetches it, and sends the peer its length. Returns false if no stream is open.
-    pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer, copied: Reservation) -> bool {
+    pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer) -> bool {
         let mut inner = self.inner.lock();
         if inner.is_open() {
             let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
-            let reply = BufferedReply { reply, _copied: copied, is_begun: false, idle_since: None, is_stalled: false };
+            let reply = BufferedReply { reply, is_begun: false, idle_since: None, is_stalled: false };
             inner.buffered.insert(id, reply);
         }
         inner.is_open()

@@ -236,6 +236,13 @@ impl<'a> RoutedCommand<'a> {
         Self { command, partition, options, args, hint: None, source: ReadSource::Primary, long_argument: None }
     }
 
+    /// Copies the arguments, except for the long one.
+    fn owned_args(self) -> Vec<Bytes> {
+        let Some(long) = self.long_argument else { return commands::copy_request(self.command, self.args) };
+        let own = |arg: &&[u8]| if std::ptr::eq(*arg, &**long) { long.clone() } else { Bytes::copy_from_slice(arg) };
+        self.args.iter().map(own).collect()
+    }
+
     /// The command's keys, the first with its hint.
     #[inline]
     fn keys(self) -> impl Iterator<Item = Key<'a>> {
@@ -358,9 +365,9 @@ impl Requests {
         let random = batch.next_random();
         let clock = batch.clock;
         let fetch_deadline = FetchDeadline::of(routed, clock.now);
-        let RoutedCommand { command, partition, options, args, .. } = routed;
+        let RoutedCommand { command, partition, options, .. } = routed;
         let to_envelope = |hot| {
-            let body = Request::Command(commands::copy_request(command, args));
+            let body = Request::Command(routed.owned_args());
             let origin = Origin::Client(request_id);
             let request = Envelope::new(origin, partition, Some(command), body, self.next_order(), clock.now);
             Envelope { options, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }

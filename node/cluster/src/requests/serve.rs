@@ -3,7 +3,10 @@
 
 use mizuya_store::{
     clock::Millis,
-    commands::request::{KeySet, Request},
+    commands::{
+        command_table::Cost,
+        request::{KeySet, Request},
+    },
     partition::Partition,
     resp::{Declined, Reply},
 };
@@ -286,7 +289,7 @@ fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Op
         None
     } else if request.call().is_some() {
         Some(Declined::Conflict.reply())
-    } else if keys.is_empty() && cx.shared.partitions.is_out_of_room() {
+    } else if keys.is_empty() && lacks_room(request, cx) {
         Some(growing_too_fast())
     } else if keys.is_empty() && is_pipeline_running() {
         None
@@ -296,6 +299,12 @@ fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Op
         cx.shared.task_resources.report.overloaded(&request.name(), now);
         Some(too_busy())
     }
+}
+
+/// Whether the request may have been waiting for memory, or for the heap of a script.
+fn lacks_room(request: &Envelope, cx: &CallContext<'_>) -> bool {
+    let (partitions, cost) = (&cx.shared.partitions, request.body.cost());
+    partitions.is_out_of_room(cost) || cost == Cost::Large && partitions.room.spare() < partitions.max_value()
 }
 
 /// Returns the error for a command whose partition was unavailable until its deadline.

@@ -1,11 +1,8 @@
 //! One limit for the values that all tasks of a node hold (rule M5, memory of tasks).
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use mizuya_limits::{Pool, Reservation};
+use mizuya_limits::{Pool, Reservation, Room};
 use mizuya_store::clock::Millis;
 
 /// Bytes that a task may hold without reserving them, like a client's own small commands.
@@ -17,15 +14,17 @@ const MAX_WAIT: Duration = Duration::from_mins(2);
 #[derive(Default)]
 pub(crate) struct TaskMemory {
     pub(crate) pool: Pool,
-    /// The process is near its memory limit: reservations can grow only through the overdraft.
-    pub(super) is_short: AtomicBool,
+    /// While this is full, reservations can grow only through the overdraft.
+    pub(super) room: Arc<Room>,
 }
 
 impl TaskMemory {
     /// Grows a reservation to this total size. Returns false if other tasks must finish first.
     pub(crate) fn try_grow(&self, reservation: &mut Reservation, bytes: usize, limit: usize) -> bool {
-        let limit = if self.is_short.load(Ordering::Relaxed) { 0 } else { limit };
-        bytes <= FREE_BYTES || reservation.try_grow(bytes, limit) || reservation.try_overdraw()
+        let limit = if self.room.is_full() { 0 } else { limit };
+        // A finished task leaves its reply behind, so one after another could still fill the process.
+        let may_overdraw = reservation.amount() > 0 || !self.room.is_exhausted();
+        bytes <= FREE_BYTES || reservation.try_grow(bytes, limit) || may_overdraw && reservation.try_overdraw()
     }
 }
 

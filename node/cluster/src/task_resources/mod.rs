@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use mizuya_limits::Room;
 use mizuya_script::Interrupt;
 use mizuya_settings::Isolation;
 use mizuya_settings::memory::{Limit, VALUE};
@@ -79,13 +80,14 @@ pub struct TaskResources {
 }
 
 impl TaskResources {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, room: Arc<Room>) -> Self {
         Self {
             partitions: config.partitions,
             max_bytes: AtomicU64::new(config.max_bytes),
             default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
             isolation: AtomicU8::new(config.isolation as u8),
             is_disabled: config.is_disabled,
+            memory: TaskMemory { room, ..TaskMemory::default() },
             ..Self::default()
         }
     }
@@ -139,11 +141,6 @@ impl TaskResources {
     /// permissions may run no commands, and `TIME` is based on the caller's clock.
     pub fn set_script_host(&self, host: ScriptHost) {
         self.host.get_or_init(|| host);
-    }
-
-    /// While the process is near its memory limit, tasks with large values run one at a time.
-    pub(crate) fn set_short_of_memory(&self, is_short: bool) {
-        self.memory.is_short.store(is_short, Ordering::Relaxed);
     }
 
     pub(crate) fn authorize(&self) -> Option<Authorize> {

@@ -10,6 +10,7 @@ use std::{
 };
 
 use async_lock::Semaphore;
+use mizuya_limits::{Pool, Reservation, Room};
 use mizuya_store::{clock::Millis, resp::Reply};
 use parking_lot::Mutex;
 
@@ -21,6 +22,10 @@ const MAX_UNISOLATED: usize = 16;
 
 /// How long a script that has used its overtime in vain gets none.
 const WITHOUT_OVERTIME: Duration = Duration::from_secs(10);
+/// How long a script that has lacked memory is not tried again, unless it can have all that a script may use.
+const HUNGRY: Duration = Duration::from_millis(200);
+/// The heap that a script gets however little room there is.
+const LEAST_HEAP: usize = 1 << 20;
 
 const KILLABLE: u8 = 0;
 const HAS_WRITTEN: u8 = 1;
@@ -32,9 +37,35 @@ pub(crate) struct RunningScripts {
     slow: Mutex<Vec<Weak<SlowScript>>>,
     /// Until this time, only short scripts run under a partition's lock.
     rests_until: AtomicU64,
-    /// The checksum of the last script that was aborted in its overtime, and until when it gets none.
-    runaway: AtomicU64,
-    runaway_until: AtomicU64,
+    /// The last script that was aborted in its overtime. Many clients may call it, and each call would hold up its
+    /// partition for as long.
+    pub(crate) runaway: Remembered,
+    /// The last script that has needed a larger heap than there was room for.
+    pub(crate) hungry: Remembered,
+    /// The heaps of the scripts that run under a partition's lock.
+    heaps: Pool,
+}
+
+/// One script, for a while.
+pub(crate) struct Remembered {
+    checksum: AtomicU64,
+    until: AtomicU64,
+    duration: Duration,
+}
+
+impl Remembered {
+    fn new(duration: Duration) -> Self {
+        Self { checksum: AtomicU64::new(0), until: AtomicU64::new(0), duration }
+    }
+
+    pub(crate) fn set(&self, source: &[u8], now: Millis) {
+        self.checksum.store(checksum(source), Ordering::Relaxed);
+        self.until.store((now + self.duration).0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is(&self, source: &[u8], now: Millis) -> bool {
+        now.0 < self.until.load(Ordering::Relaxed) && self.checksum.load(Ordering::Relaxed) == checksum(source)
+    }
 }
 
 /// A script that runs without isolation. All other scripts time out within 2 s, so they need no `SCRIPT KILL`.
@@ -63,8 +94,9 @@ impl Default for RunningScripts {
             unisolated: Arc::new(Semaphore::new(MAX_UNISOLATED)),
             slow: Mutex::default(),
             rests_until: AtomicU64::new(0),
-            runaway: AtomicU64::new(0),
-            runaway_until: AtomicU64::new(0),
+            runaway: Remembered::new(WITHOUT_OVERTIME),
+            hungry: Remembered::new(HUNGRY),
+            heaps: Pool::default(),
         }
     }
 }
@@ -80,15 +112,11 @@ impl RunningScripts {
         now.0 < self.rests_until.load(Ordering::Relaxed)
     }
 
-    /// Records a script that was aborted in its overtime. Many clients may call it, and each call would hold up its
-    /// partition for as long.
-    pub(crate) fn add_runaway(&self, source: &[u8], now: Millis) {
-        self.runaway.store(checksum(source), Ordering::Relaxed);
-        self.runaway_until.store((now + WITHOUT_OVERTIME).0, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_runaway(&self, source: &[u8], now: Millis) -> bool {
-        now.0 < self.runaway_until.load(Ordering::Relaxed) && self.runaway.load(Ordering::Relaxed) == checksum(source)
+    /// Reserves a script's heap, of `most` bytes if there is room (rule M7, room). It takes two thirds of what other
+    /// scripts leave, because its result needs memory too.
+    pub(crate) fn reserve_heap(&self, room: &Room, most: usize) -> Reservation {
+        let left = room.spare().saturating_sub(self.heaps.reserved()) / 3 * 2;
+        self.heaps.count(mutant!("script_heap_ignores_the_room", left, most).clamp(LEAST_HEAP, most))
     }
 
     /// Registers a script for `SCRIPT KILL`, until the result is dropped.

@@ -33,6 +33,8 @@ use crate::{engine::reply_router::Inbox, login_budget::MeteredSocket};
 /// against the container's limit.
 #[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 << 10;
+/// Half of the bytes that the kernel may buffer from a client. It would allow 6 MiB, which count against the limit too.
+const RECEIVE_BUFFER: usize = 128 << 10;
 /// Idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
@@ -121,6 +123,7 @@ impl Driver {
         socket.set_nodelay(true)?;
         let options = SockRef::from(socket);
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        options.set_recv_buffer_size(RECEIVE_BUFFER)?;
         #[cfg(target_os = "linux")]
         options.set_tcp_notsent_lowat(MAX_UNSENT)?;
         // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.

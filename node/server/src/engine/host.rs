@@ -1,9 +1,6 @@
 //! Gives the node its clocks, and passes each of its effects to the part of the server that carries it out.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use mizuya_cluster::{
     Node,
@@ -34,7 +31,6 @@ pub(super) struct ServerHost {
     /// This process can't rejoin its cluster.
     pub(super) must_restart: SetOnce<Restart>,
     pub(super) started: Instant,
-    pub(super) written: AtomicU64,
 }
 
 impl Host for ServerHost {
@@ -81,9 +77,6 @@ impl Host for ServerHost {
         }
         if effects.has_events {
             self.has_events.notify_one();
-        }
-        if effects.written > 0 {
-            self.written.fetch_add(effects.written as u64, Ordering::Relaxed);
         }
         if effects.has_slow_work {
             self.slow_lane.wake();

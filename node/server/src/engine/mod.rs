@@ -83,7 +83,6 @@ impl Engine {
             slow_lane: SlowLaneTasks::default(),
             must_restart: SetOnce::new(),
             started: Instant::now(),
-            written: AtomicU64::new(0),
         });
         let engine = Self {
             backend: Arc::new(Backend::new(node, settings, host.clone())),
@@ -121,11 +120,6 @@ impl Engine {
     /// Changes `max_memory`, and the limits that are derived from it.
     pub(crate) fn resize(&self, max_bytes: u64) {
         self.node().memory().resize(max_bytes, REPLY_CREDIT.of(max_bytes) as u64);
-    }
-
-    /// Returns the sum of [`Effects::written`] since the start.
-    pub(crate) fn written_bytes(&self) -> u64 {
-        self.host.written.load(Ordering::Relaxed)
     }
 
     /// Returns the router for replies that are not ready immediately.

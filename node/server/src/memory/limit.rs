@@ -5,7 +5,7 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::FileExt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::LazyLock,
 };
 
@@ -79,49 +79,77 @@ fn implied_limit(max_bytes: u64) -> u64 {
 }
 
 fn container_limit() -> Option<u64> {
-    CgroupLimit::open().read().ok().flatten()
+    Cgroups::open().limit().ok().flatten()
 }
 
-/// The limit files of this process's cgroup and of its ancestors. They stay open, so that reading them is cheap and
-/// works when the process is out of file descriptors.
-pub(super) struct CgroupLimit {
-    files: Vec<File>,
+/// The files of this process's cgroup and of its ancestors. They stay open, so that reading them is cheap and works
+/// when the process is out of file descriptors.
+pub(super) struct Cgroups(Vec<Cgroup>);
+
+struct Cgroup {
+    limit: File,
+    sockets: Option<File>,
 }
 
-impl CgroupLimit {
+/// The names of the files with the limit and with the bytes in sockets' buffers.
+const FILES_V1: [&str; 2] = ["memory.limit_in_bytes", "memory.kmem.tcp.usage_in_bytes"];
+const FILES_V2: [&str; 2] = ["memory.max", "memory.stat"];
+
+impl Cgroups {
     pub(super) fn open() -> Self {
         Self::open_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
     }
 
     /// Inside a container, the files of its own cgroup are at the root.
     fn open_in(root: &Path, groups: &str) -> Self {
-        let mut paths = BTreeSet::from([root.join("memory.max"), root.join("memory/memory.limit_in_bytes")]);
+        let mut folders = BTreeSet::from([(root.to_owned(), FILES_V2), (root.join("memory"), FILES_V1)]);
         for line in groups.lines() {
             let mut parts = line.splitn(3, ':').skip(1);
             let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
-            let (base, name) = match controllers {
-                "" => (root.to_owned(), "memory.max"),
-                list if list.split(',').any(|controller| controller == "memory") => {
-                    (root.join("memory"), "memory.limit_in_bytes")
-                }
+            let (base, files) = match controllers {
+                "" => (root.to_owned(), FILES_V2),
+                list if list.split(',').any(|controller| controller == "memory") => (root.join("memory"), FILES_V1),
                 _ => continue,
             };
             let own = base.join(path.trim_start_matches('/'));
-            paths.extend(own.ancestors().take_while(|group| group.starts_with(&base)).map(|group| group.join(name)));
+            let within = own.ancestors().take_while(|group| group.starts_with(&base));
+            folders.extend(within.map(|group| (group.to_owned(), files)));
         }
-        Self { files: paths.iter().filter_map(|path| File::open(path).ok()).collect() }
+        let open = |(folder, files): &(PathBuf, [&str; 2])| {
+            let [limit, sockets] = files.map(|name| File::open(folder.join(name)).ok());
+            Some(Cgroup { limit: limit?, sockets })
+        };
+        Self(folders.iter().filter_map(open).collect())
     }
 
     /// Returns the lowest limit, or none if no cgroup has one.
-    pub(super) fn read(&self) -> io::Result<Option<u64>> {
-        let mut lowest = NO_LIMIT;
-        for file in &self.files {
+    pub(super) fn limit(&self) -> io::Result<Option<u64>> {
+        Ok(self.tightest()?.map(|(limit, _)| limit))
+    }
+
+    /// Returns the bytes in the buffers of sockets that count against that limit. Version 1 counts them only on
+    /// request.
+    pub(super) fn socket_bytes(&self) -> u64 {
+        let file = self.tightest().ok().flatten().and_then(|(_, cgroup)| cgroup.sockets.as_ref());
+        let mut text = [0; 1024];
+        let length = file.and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or(0);
+        let text = str::from_utf8(&text[..length]).unwrap_or_default();
+        text.lines().find_map(|line| line.strip_prefix("sock ").unwrap_or(line).parse().ok()).unwrap_or(0)
+    }
+
+    /// Of equal limits, returns that of the innermost cgroup.
+    fn tightest(&self) -> io::Result<Option<(u64, &Cgroup)>> {
+        let mut tightest = None;
+        for cgroup in &self.0 {
             let mut text = [0; 32];
-            let length = file.read_at(&mut text, 0)?;
+            let length = cgroup.limit.read_at(&mut text, 0)?;
             // Version 2 writes `max` where there is no limit.
-            lowest = lowest.min(String::from_utf8_lossy(&text[..length]).trim().parse().unwrap_or(NO_LIMIT));
+            let limit = String::from_utf8_lossy(&text[..length]).trim().parse().unwrap_or(NO_LIMIT);
+            if limit < NO_LIMIT && tightest.is_none_or(|(lowest, _)| limit <= lowest) {
+                tightest = Some((limit, cgroup));
+            }
         }
-        Ok((lowest < NO_LIMIT).then_some(lowest))
+        Ok(tightest)
     }
 }
 
@@ -136,7 +164,7 @@ pub(crate) fn resident_anonymous() -> u64 {
     resident.saturating_sub(shared)
 }
 
-/// Returns bytes, or 0 on a system without `proc(5)`. The file stays open, like those of [`CgroupLimit`].
+/// Returns bytes, or 0 on a system without `proc(5)`. The file stays open, like those of [`Cgroups`].
 fn resident_and_shared() -> [u64; 2] {
     static STATM: LazyLock<io::Result<File>> = LazyLock::new(|| File::open("/proc/self/statm"));
     let mut text = [0; 128];
@@ -182,7 +210,7 @@ mod tests {
         ];
         for (files, groups, expected) in cases {
             let root = with(&files);
-            let limits = MemoryLimits::new(None, CgroupLimit::open_in(root.path(), groups).read().unwrap());
+            let limits = MemoryLimits::new(None, Cgroups::open_in(root.path(), groups).limit().unwrap());
             assert_eq!(limits.entries, expected.map_or(DEFAULT_BUDGET, |mib| mib << 20), "{files:?}");
         }
         assert!(resident() > resident_anonymous());
@@ -195,12 +223,29 @@ mod tests {
             [("memory.max", "0::/", "max"), ("memory/memory.limit_in_bytes", "4:memory:/", "9223372036854771712")];
         for (file, groups, unlimited) in versions {
             let root = with(&[(file, "2000\n")]);
-            let cgroup = CgroupLimit::open_in(root.path(), groups);
+            let cgroup = Cgroups::open_in(root.path(), groups);
             for (text, expected) in [("100\n", Some(100)), (unlimited, None), ("3000\n", Some(3000))] {
                 fs::write(root.path().join(file), text).unwrap();
-                assert_eq!(cgroup.read().unwrap(), expected);
+                assert_eq!(cgroup.limit().unwrap(), expected);
             }
         }
+    }
+
+    #[test]
+    fn the_sockets_are_those_of_the_cgroup_with_the_lowest_limit() {
+        let stat = |bytes| format!("anon 7\nfile 8\npercpu 9\nsock {bytes}\nvmalloc 10\n");
+        let (pod, container) = (stat(5000), stat(4000));
+        for (limit, expected) in [("max", 5000), ("2000", 4000)] {
+            let root = with(&[
+                ("pod/memory.max", "2000"),
+                ("pod/memory.stat", &pod),
+                ("pod/c/memory.max", limit),
+                ("pod/c/memory.stat", &container),
+            ]);
+            assert_eq!(Cgroups::open_in(root.path(), "0::/pod/c").socket_bytes(), expected);
+        }
+        let root = with(&[("memory/memory.limit_in_bytes", "2000"), ("memory/memory.kmem.tcp.usage_in_bytes", "30\n")]);
+        assert_eq!(Cgroups::open_in(root.path(), "4:memory:/").socket_bytes(), 30);
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_cluster::{Headroom, LastingMemory, Shedding};
+use mizuya_cluster::{Headroom, Shedding};
+use mizuya_limits::Allocated;
 use mizuya_session::{LogLimit, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
@@ -12,11 +13,12 @@ use super::{
     allocator::return_free_memory,
     defrag::{Defrag, Slice},
     huge_pages::HugePages,
-    limit::{CgroupLimit, MemoryLimits, process_limit, resident_anonymous},
+    limit::{Cgroups, MemoryLimits, process_limit, resident_anonymous},
     read_throttle::ReadThrottle,
 };
 use crate::{
     engine::Engine,
+    thread_cache,
     threads::{Threads, until_next},
 };
 
@@ -30,6 +32,8 @@ const RETURN_EVERY: Duration = Duration::from_millis(200);
 const RETURN_SPARE_EVERY: Duration = Duration::from_secs(20);
 /// How long threads may take to return free memory before the budget is computed.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(5);
+/// Interval for reading the sockets' memory while the process is far from its limit. The kernel has to add it up first.
+const SOCKETS_EVERY: Duration = Duration::from_millis(100);
 /// Minimum interval between log messages of one kind.
 const LOG_EVERY: Duration = Duration::from_mins(10);
 
@@ -39,15 +43,16 @@ pub(crate) struct Watch {
     threads: Arc<Threads>,
     throttle: Arc<ReadThrottle>,
     clients: Arc<ClientMemory>,
-    cgroup: CgroupLimit,
+    cgroups: Cgroups,
     settings: watch::Receiver<Settings>,
     headroom: Headroom,
-    lasting: LastingMemory,
     huge_pages: HugePages,
     defrag: Defrag,
     /// Resident memory after free memory was last returned. `returned` is the time of that.
     held: u64,
     returned: Millis,
+    /// Bytes in the kernel's socket buffers, and when they were read.
+    sockets: (u64, Millis),
     logs: LogLimits,
 }
 
@@ -67,19 +72,20 @@ impl Watch {
         settings: watch::Receiver<Settings>,
     ) -> Self {
         let max_bytes = engine.node().memory().max_bytes();
+        thread_cache::follow(engine.node().memory().room());
         Self {
             engine,
             threads,
             throttle,
             clients,
-            cgroup: CgroupLimit::open(),
+            cgroups: Cgroups::open(),
             settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
-            lasting: LastingMemory::default(),
             huge_pages: HugePages::default(),
             defrag: Defrag::new(),
             held: 0,
             returned: Millis::default(),
+            sockets: Default::default(),
             logs: LogLimits::default(),
         }
     }
@@ -114,24 +120,37 @@ impl Watch {
             self.held = resident;
             self.returned = now;
         }
-        self.throttle_clients(resident, now);
+        // The sockets' buffers hold work back and get clients shed, but never cost entries.
+        let charged = resident + self.socket_bytes(resident, now);
+        self.headroom.observe(charged, Allocated::measure(), self.engine.node().memory().bytes(), now);
+        self.throttle_clients(charged, now);
         self.adjust_budget(resident, now);
-        let shedding = self.headroom.shedding(resident, self.engine.node().memory().bytes());
-        // Clients that don't read must not keep the others waiting.
-        let shedding = shedding.or(self.clients.has_too_many_replies().then_some(Shedding::Stalled));
+        let shedding = if self.headroom.is_at_limit(charged) {
+            Some(Shedding::Any)
+        } else {
+            self.clients.is_wanted().then_some(Shedding::Stalled)
+        };
         if shedding.is_some_and(shed_clients) && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(
                 "the process is near its memory limit: disconnecting clients with many unread replies or unfinished \
                  commands"
             );
         }
-        if is_short { CHECK_EVERY_WHEN_SHORT } else { CHECK_EVERY }
+        if is_short || self.headroom.is_short(charged) { CHECK_EVERY_WHEN_SHORT } else { CHECK_EVERY }
+    }
+
+    fn socket_bytes(&mut self, resident: u64, now: Millis) -> u64 {
+        let (bytes, read) = self.sockets;
+        if self.headroom.is_short(resident + bytes) || now >= read + SOCKETS_EVERY {
+            self.sockets = (self.cgroups.socket_bytes(), now);
+        }
+        self.sockets.0
     }
 
     /// Resizes the node if the cgroup's limit or the settings have changed.
     fn follow_limits(&mut self, resident: u64, now: Millis) {
         // A failed read must not be taken for a removed limit.
-        let Ok(container) = self.cgroup.read() else { return };
+        let Ok(container) = self.cgroups.limit() else { return };
         let settings = self.settings.borrow();
         let max_memory = settings.entries_limit();
         let limits = MemoryLimits::new(max_memory, container.into_iter().chain(settings.memory_limit).min());
@@ -154,10 +173,9 @@ impl Watch {
 
     fn throttle_clients(&mut self, resident: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
-        self.engine.node().memory().set_process_room(self.headroom.room(resident));
+        self.engine.node().memory().room().set(self.headroom.allowance(resident));
+        self.engine.node().memory().set_near_limit(is_near_limit);
         self.throttle.allow(self.headroom.read_allowance(resident));
-        self.clients.allow_replies(self.headroom.reply_allowance(resident));
-        self.engine.node().memory().allow_replies(self.headroom.peer_reply_allowance(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,
@@ -172,13 +190,7 @@ impl Watch {
         let node = self.engine.node();
         let entries = node.memory().bytes();
         let before = node.memory().budget();
-        // Discount in-flight data, which is bounded and short-lived. Entries evicted for it would be missed for much
-        // longer.
-        let replies = self.clients.reply_bytes() + node.memory().reply_bytes();
-        let on_its_way = (self.clients.sent() + node.memory().log_bytes() + replies) as u64;
-        let held = if self.headroom.is_near_limit(resident) { resident } else { resident.saturating_sub(on_its_way) };
-        let lasting = self.lasting.measure(held, self.engine.written_bytes(), now);
-        let budget = self.headroom.budget_for(self.headroom.relevant_size(resident, lasting), entries);
+        let budget = self.headroom.budget_for(self.headroom.lasting_size(resident), entries);
         node.memory().set_budget(budget);
         if budget < before && entries > budget && self.logs.budget.allows(now, LOG_EVERY) {
             tracing::warn!(

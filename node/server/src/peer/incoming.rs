@@ -39,6 +39,8 @@ use crate::engine::Engine;
 
 /// Streams that other members may have open to this one.
 const MAX_STREAMS: usize = 2048;
+/// How long a stream rests after each millisecond of work, while the node has no memory to spare.
+const PAUSE_WITHOUT_ROOM: Duration = Duration::from_millis(4);
 
 pub(super) struct IncomingStreams {
     port: PeerPort,
@@ -152,12 +154,8 @@ async fn apply_messages(
     let mut random = rand::random::<u64>();
     let mut has_entries = false;
     for encoded in messages {
-        let bytes = prost::Message::encoded_len(&encoded);
         let Some(mut message) = decode(encoded, from, received) else { continue };
         has_entries |= matches!(message, Message::Chunk(_));
-        if matches!(message, Message::Appends(_) | Message::Chunk(_)) {
-            effects.written += bytes;
-        }
         if let Message::Appends(Appends { sent, .. }) = &mut message {
             // The time since the frame arrived must not prolong TTLs (rule W9, time left).
             sent.0 = sent.0.wrapping_add(clock.now.since(received));
@@ -169,8 +167,9 @@ async fn apply_messages(
             if effects.exceeds_time_slice() {
                 engine.apply(std::mem::take(&mut effects));
                 yield_now().await;
-                while engine.node().memory().has_too_many_replies() {
-                    sleep(Duration::from_millis(1)).await;
+                // The stream can't wait for memory, because it also carries the fetches and confirmations that free it.
+                if engine.node().memory().room().is_exhausted() {
+                    sleep(PAUSE_WITHOUT_ROOM).await;
                 }
                 clock = engine.clock();
             }

@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use mizuya_settings::{Isolation, KeyRule, MapSettings, RuleEviction, Settings};
-use mizuya_testkit::{Answer, Client, Cluster, Network, Process, frame, root::Cgroup};
+use mizuya_settings::{Isolation, Settings};
+use mizuya_testkit::{Answer, Client, Cluster, Network, frame};
 
 const MIB: usize = 1 << 20;
 
@@ -139,46 +139,7 @@ mod as_root {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
     use super::*;
-
-    /// Nodes with a memory limit of 256 MiB each.
-    struct Pods {
-        /// The first field, so that the processes end before their cgroups are removed.
-        processes: Vec<Process>,
-        _cgroups: Vec<Cgroup>,
-        network: Network,
-    }
-
-    impl Pods {
-        fn start(count: u8) -> Self {
-            let network = Network::default();
-            let cgroups: Vec<_> = (0..count).map(|_| Cgroup::with_memory_limit(256)).collect();
-            // A full cache must not evict the sources of the commands under test.
-            let rule = KeyRule { prefix: "source".to_owned(), eviction: RuleEviction::Last, ..KeyRule::default() };
-            let maps = vec![MapSettings { rules: vec![rule], ..MapSettings::default() }];
-            let settings = |member| Settings {
-                max_memory: None,
-                partitions: 256,
-                maps: maps.clone(),
-                ..network.settings(member, count)
-            };
-            let processes = (1..).zip(&cgroups).map(|(member, cgroup)| cgroup.start(&settings(member))).collect();
-            network.until_settled(1..=count);
-            Self { processes, _cgroups: cgroups, network }
-        }
-
-        fn three_full() -> Self {
-            let pods = Self::start(3);
-            crate::memory_limit::write(&mut pods.network.client(1), &["SET", "page"], 0..260_000, 1000);
-            pods
-        }
-
-        fn assert_alive(&self) {
-            for (member, process) in (1..).zip(&self.processes) {
-                self.network.client(member).expect(&[("PING", "+PONG")]);
-                println!("node {member} had at most {} MiB", process.peak_memory() >> 20);
-            }
-        }
-    }
+    use crate::pods::Pods;
 
     /// Opens connections that each send `request` and then stall.
     fn survives_stalled_clients(count: usize, request: &[u8]) {
@@ -251,28 +212,6 @@ mod as_root {
         survives_old_versions_of_a_hash(1, |client, key| {
             client.write(format!("FETCH row LEASE 60000\r\nFETCH row WAIT 10000\r\nHGETALL {key}\r\n").as_bytes());
         });
-    }
-
-    #[test]
-    #[ignore = "needs root"]
-    fn a_full_cache_keeps_nine_tenths_of_its_keys_through_a_burst_of_long_replies() {
-        const CLIENTS: usize = 100;
-        const VALUES: usize = 2000;
-        let pods = Pods::three_full();
-        let mut observer = pods.network.client(1);
-        let mut count_keys = || observer.ask_text("DBSIZE")[1..].parse::<usize>().unwrap();
-        let before = count_keys();
-        let read = |number: usize| {
-            let mut client = pods.network.client(1 + (number % 3) as u8);
-            let keys = (0..VALUES).map(|key| format!("page:{}", 259_999 - number * 500 - key));
-            let command: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys).collect();
-            let values = client.pipeline(&[command]).remove(0).items;
-            assert_eq!(values.iter().filter(|value| value.text.starts_with('$')).count(), VALUES);
-        };
-        std::thread::scope(|scope| (0..CLIENTS).for_each(|number| drop(scope.spawn(move || read(number)))));
-        pods.assert_alive();
-        let after = count_keys();
-        assert!(after >= before / 10 * 9, "{after} of {before} keys are left");
     }
 
     #[test]

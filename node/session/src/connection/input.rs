@@ -2,7 +2,8 @@
 
 use std::{cell::Cell, ops::RangeInclusive};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
+use mizuya_store::entries::{MIN_ADOPTED_VALUE, fills_buffer};
 
 /// Bytes per read: starts with the minimum and doubles while reads fill it.
 pub const READ_BYTES: RangeInclusive<usize> = (4 << 10)..=(64 << 10);
@@ -29,13 +30,23 @@ impl Input {
         self.bytes.as_ref().map_or(0, |bytes| bytes.len())
     }
 
-    /// Removes as many bytes from the front as `process` returns.
+    /// Removes as many bytes from the front as `process` returns. If they fill a long buffer, it also gets their owner,
+    /// and may keep that.
     #[inline]
-    pub(super) fn process(&mut self, process: impl FnOnce(&[u8]) -> usize) {
+    pub(super) fn process(&mut self, process: impl FnOnce(&[u8], Option<&Bytes>) -> usize) {
         self.peak = self.peak.max(self.len() as u32);
-        match &mut self.bytes {
-            Some(bytes) => bytes.advance(process(bytes)),
-            None => drop(process(&[])),
+        let fills = |bytes: &&mut Box<BytesMut>| fills_buffer(bytes.len(), bytes.capacity().max(self.peak as usize));
+        let owner = self.bytes.as_mut().filter(fills).map(|bytes| std::mem::take(&mut **bytes).freeze());
+        let bytes = owner.as_deref().or(self.bytes.as_deref().map(|bytes| &bytes[..]));
+        let taken = process(bytes.unwrap_or_default(), owner.as_ref());
+        match (&mut self.bytes, owner) {
+            (Some(bytes), None) => bytes.advance(taken),
+            (Some(bytes), Some(mut owner)) => {
+                owner.advance(taken);
+                // This copies the rest only if the buffer was kept.
+                **bytes = owner.into();
+            }
+            (None, _) => {}
         }
         if self.len() == 0 {
             self.release_buffer();
@@ -86,6 +97,22 @@ impl Input {
         bytes
     }
 
+    /// Makes the buffer end shortly after a long argument that lacks `missing` bytes, instead of doubling beyond it.
+    /// A quarter of the argument must have arrived, because its client may never send the rest. And the buffer must
+    /// grow by half, or each of many arguments would copy it.
+    pub(super) fn fit(&mut self, missing: usize) {
+        /// Room for the options after a value, and for the read that brings them.
+        const SLACK: usize = 40 << 10;
+        let Some(bytes) = self.bytes.as_deref_mut() else { return };
+        let end = bytes.len() + missing;
+        if end >= MIN_ADOPTED_VALUE && end > bytes.capacity() && (bytes.len() / 2..=3 * bytes.len()).contains(&missing)
+        {
+            let mut fitting = BytesMut::with_capacity(end + SLACK);
+            fitting.extend_from_slice(bytes);
+            (*bytes, self.peak) = (fitting, 0);
+        }
+    }
+
     /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one.
     pub fn compact(&mut self) {
         match self.len() {
@@ -126,8 +153,24 @@ mod tests {
         const LONG: usize = 1 << 20;
         let mut input = Input::default();
         input.reserve(LONG).put_bytes(b'x', LONG + 5000);
-        input.process(|_| LONG);
+        input.process(|_, _| LONG);
         assert_eq!(input.len(), 5000);
         assert!(!input.bytes.unwrap().try_reclaim(LONG / 2));
+    }
+
+    #[test]
+    fn a_long_argument_can_keep_its_buffer_and_the_bytes_after_it_stay() {
+        const LONG: usize = MIN_ADOPTED_VALUE + 1;
+        let mut input = Input::default();
+        while let missing @ 1.. = LONG - input.len() {
+            input.fit(missing);
+            input.reserve(missing.min(100_000)).put_bytes(b'x', missing.min(50_000));
+            input.process(|_, _| 0);
+        }
+        input.reserve(*READ_BYTES.end()).put_slice(b"PING");
+        let mut kept = None;
+        input.process(|_, owner| kept.insert(owner.unwrap().slice(..LONG)).len());
+        assert!(kept.unwrap().is_unique());
+        assert_eq!(&input.bytes.unwrap()[..], b"PING");
     }
 }

@@ -49,6 +49,8 @@ const MAX_READ: usize = 1 << 20;
 const POLL: Duration = Duration::from_millis(100);
 /// Poll interval of a connection whose next read waits for memory.
 const MEMORY_RETRY: Duration = Duration::from_millis(50);
+/// Poll interval of the one connection whose long read is the next to get memory.
+const FIRST_IN_LINE: Duration = Duration::from_millis(1);
 /// How long late input waits for more of it, and between two checks of the node's lease.
 const HOLD: Duration = Duration::from_millis(10);
 /// Late input is read ahead up to this size, which exceeds the largest send buffer that Linux gives a client.
@@ -272,7 +274,7 @@ impl Connection {
         if let Some(reservation) = &mut self.reservation {
             let input_bytes = self.input.len() + self.session.pending_request_bytes();
             reservation.shrink(input_bytes);
-            if input_bytes < SMALL_COMMAND && !self.session.outbox.has_output() {
+            if input_bytes < self.session.port.memory.small_input() && !self.session.outbox.has_output() {
                 self.reservation = None;
             }
         }
@@ -302,9 +304,9 @@ impl Connection {
         let Self { session, input, late, .. } = self;
         let received = Received { socket, buffered: input.len(), is_blocked: session.has_unprocessed_input };
         let mut judged = None;
-        input.process(|bytes| {
+        input.process(|bytes, owner| {
             let judge = |now, port: &Port| judged.insert((now, late.judge(now, received, port))).1;
-            let taken = session.process(bytes, judge);
+            let taken = session.process(bytes, owner, judge);
             // A closing connection discards the rest of its input.
             if session.outbox.is_open() { taken } else { bytes.len() }
         });
@@ -341,6 +343,7 @@ impl Connection {
     #[inline]
     fn next_wait(&mut self, socket: &impl Socket) -> Result<Step, &'static str> {
         let is_late = self.check_draining()?;
+        self.session.outbox.long_reader.take_if(|reader| !reader.end_round());
         self.session.report_held_bytes(self.input.held_bytes());
         let is_answered = self.is_answered();
         if is_answered && (!self.session.outbox.is_open() || !self.is_reading()) {
@@ -356,8 +359,16 @@ impl Connection {
         let reads = self.is_reading() && !is_late && (has_replied || self.has_room_for_input());
         let wanted = if reads { self.wanted_bytes() } else { 0 };
         let mut wait = self.next_read(wanted, socket);
-        let is_held_back = wait.is_throttled || wait.read < wanted;
+        let is_held_back = wait.is_throttled || wait.read == 0 && wanted > 0;
         let delayed_until = self.session.outbox.delayed_until().filter(|_| is_open);
+        let in_line = self.session.outbox.long_reader.as_ref().filter(|reader| reader.is_waiting());
+        if in_line.is_some_and(|reader| reader.is_first()) {
+            wait.shorten(FIRST_IN_LINE);
+        }
+        if (is_held_back || in_line.is_some()) && !self.session.outbox.has_output() {
+            // The node makes the client wait, so it has not stalled.
+            self.session.client.record_progress(|| self.now());
+        }
         if is_held_back || delayed_until.is_some() {
             self.reset_stall_timer();
         } else if !is_late {
@@ -451,7 +462,7 @@ impl Connection {
     /// Returns a wait that reads `wanted` bytes, or less if the user's rate or the memory of all clients holds the read
     /// back. Only memory holds a draining connection back.
     #[inline]
-    fn next_read(&mut self, wanted: usize, socket: &impl Socket) -> Wait {
+    fn next_read(&mut self, mut wanted: usize, socket: &impl Socket) -> Wait {
         let may_throttle = !matches!(self.state, State::Draining(_));
         let rate = self.session.login.rate().filter(|_| may_throttle && wanted > 0);
         let pause = rate.map(|rate| rate.pause(self.now())).filter(|pause| !pause.is_zero());
@@ -461,9 +472,13 @@ impl Connection {
             return Wait { timeout: pause, ..Wait::default() };
         }
         let input_bytes = self.input.len() + self.session.pending_request_bytes() + self.missing_bytes();
-        if input_bytes <= SMALL_COMMAND {
+        let small = self.session.port.memory.small_input();
+        if input_bytes <= small {
             self.stop_waiting_for_memory();
-        } else if !self.reserve(input_bytes) {
+            wanted = wanted.min(small);
+        } else if self.reserve(input_bytes) {
+            self.input.fit(self.session.parser.missing_bytes(self.input.len()));
+        } else {
             return Wait { timeout: Some(MEMORY_RETRY), ..Wait::default() };
         }
         Wait { read: wanted, is_throttled: may_throttle && socket.is_throttled(wanted), ..Wait::default() }

@@ -11,12 +11,12 @@ use mizuya_cluster::{
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
-        Access, Args, ResponsePolicy, Route, Split,
-        command_table::{Command, CommandId},
+        Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
+        command_table::{Command, CommandId, Cost},
         copy_args, http_keys, only_partition,
         request::size_of_args,
     },
-    entries::LookupHint,
+    entries::{LookupHint, MIN_SHARED_VALUE, fills_buffer},
     mutant,
     partition::Partition,
     resp::{ProtocolError, Reply},
@@ -40,7 +40,9 @@ use crate::{
     backend::Batch,
     commands::{self as connection_commands, Answer, CommandContext, may_ask_all_nodes},
     jobs::{Job, Query},
+    long_reads::LongReader,
     long_reply::PartReply,
+    memory::ClientMemory,
     reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
 };
 
@@ -146,11 +148,12 @@ impl Session {
 
     /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
-        if self.awaits_memory(command, args.len()) {
+        // Each step of a long list waits for itself.
+        let is_at_once = !is_long_list(command, args);
+        if is_at_once && self.awaits_memory(command, args.len()) {
             return Dispatch::MustWait;
         }
-        let is_short_mget = command.id == CommandId::Mget && !is_long_list(command, args);
-        if is_short_mget && self.try_local_mget(batch, args, ListPart::Whole) {
+        if is_at_once && command.id == CommandId::Mget && self.try_local_mget(batch, args, ListPart::Whole) {
             return Dispatch::Accepted;
         }
         if command.id == CommandId::Watch
@@ -174,12 +177,30 @@ impl Session {
     }
 
     /// Whether a command with so many arguments has to wait, because its reply may copy megabytes (rule M1, long
-    /// replies). All ready connections would start one before the periodic check of the memory has its turn.
+    /// replies).
     #[inline]
-    pub(super) fn awaits_memory(&self, command: &Command, args: usize) -> bool {
-        command.may_copy_much(args)
-            && self.port.memory.has_too_many_replies()
-            && !mutant!("long_read_starts_without_room")
+    pub(super) fn awaits_memory(&mut self, command: &Command, args: usize) -> bool {
+        command.may_copy_much(args) && !self.admit_long_read(command, args) && !mutant!("long_read_starts_without_room")
+    }
+
+    fn admit_long_read(&mut self, command: &Command, args: usize) -> bool {
+        let Self { port, client, outbox, .. } = self;
+        let ClientMemory { room, long_reads, .. } = &*port.memory;
+        // Other replies than lists have one part, so their primaries can make them wait.
+        let is_list = command.cost != Cost::Large;
+        if !is_list && !room.is_full() {
+            return true;
+        }
+        let reader = outbox.long_reader.get_or_insert_with(|| Box::new(LongReader::new(long_reads)));
+        reader.follow(&outbox.queue);
+        let least = port.memory.least_for_long_reads();
+        let may_start = reader.reserved() < port.memory.max_unread()
+            && (long_reads.is_open(room, least) || reader.take_turn(room, least, || port.backend.waker(client.id)));
+        if may_start {
+            let values = if is_list { args.min(MAX_KEYS_AT_ONCE) } else { MAX_KEYS_AT_ONCE };
+            reader.reserve(values * MIN_SHARED_VALUE);
+        }
+        may_start
     }
 
     pub(super) fn planner(&self) -> Planner<'_> {
@@ -388,6 +409,8 @@ impl Session {
         if self.outbox.queue.write_directly(|writer| requests.try_local_read(&batch.context, &request, writer)) {
             return Dispatch::Accepted;
         }
+        let long_argument = batch.long_input.as_ref().and_then(|input| argument_that_fills(input, args));
+        let request = RoutedCommand { long_argument: long_argument.as_ref(), ..request };
         let mut reply = if self.outbox.queue.is_empty() {
             self.port.backend.submit_in_batch(batch, request_id, request)
         } else {
@@ -473,4 +496,11 @@ impl Session {
         }
         Dispatch::Accepted
     }
+}
+
+/// Returns the argument that takes nearly all of a buffer, if there is one.
+#[cold]
+fn argument_that_fills(buffer: &Bytes, args: &Args<'_>) -> Option<Bytes> {
+    let fills = |arg: &&&[u8]| fills_buffer(arg.len(), buffer.len()) && buffer.as_ptr_range().contains(&arg.as_ptr());
+    args.iter().find(fills).map(|arg| buffer.slice_ref(arg))
 }

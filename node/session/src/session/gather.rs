@@ -52,7 +52,7 @@ impl Session {
         commands().for_each(|(_, args)| keys.extend_from_slice(&args[1..]));
         self.gathers = self.gathers.wrapping_add(1);
         let id = RequestId { connection: self.client.id, request: OF_GATHER | u64::from(self.gathers), part: 0 };
-        let room = self.port.memory.replies.limit().saturating_sub(self.outbox.queue.unread_bytes());
+        let room = self.port.memory.max_unread().saturating_sub(self.outbox.queue.unread_bytes());
         let room = if mutant!("own_list_ignores_unread_replies") { usize::MAX } else { room };
         let gather = requests.gather(&mut batch.context, id, &keys, room, &mut batch.effects);
         let Some(gather) = gather else { return false };

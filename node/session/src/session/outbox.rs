@@ -12,6 +12,7 @@ use mizuya_store::{
 
 use crate::{
     access::Login,
+    long_reads::LongReader,
     long_reply::WriteProgress,
     memory::{ClientMemory, REQUEST_CHARGE},
     port::Port,
@@ -57,6 +58,8 @@ pub(crate) struct Outbox {
     pub(crate) queue: ReplyQueue,
     /// Boxed, because an idle connection should take little memory.
     write_delay: Option<Box<WriteDelay>>,
+    /// Set while the connection has a long read, or waits to start one.
+    pub(crate) long_reader: Option<Box<LongReader>>,
     /// A long reply is paused until the client has read the output.
     pub(crate) waits_for_reader: bool,
     close_state: CloseState,
@@ -182,9 +185,9 @@ impl Outbox {
         let unread = self.queue.unread_bytes();
         let in_flight = self.queue.in_flight();
         (in_flight < MAX_IN_FLIGHT_WHEN_FULL || in_flight < MAX_IN_FLIGHT && !memory.in_flight.is_full())
-            && unread + self.queue.remote_bytes() < memory.replies.limit()
+            && unread + self.queue.remote_bytes() < memory.max_unread()
             && (unread < MAX_UNREAD_BEFORE_LOGIN || login.is_authenticated())
-            && self.queue.request_bytes() < memory.requests.limit()
+            && self.queue.request_bytes() < memory.max_sent()
     }
 
     /// Updates the node-wide totals of client memory with the bytes that this connection now holds in unread replies
@@ -195,6 +198,9 @@ impl Outbox {
         memory.requests.charge(&mut self.charged_requests, self.queue.request_bytes());
         let in_flight = mutant!("requests_in_flight_are_unlimited", self.queue.in_flight(), 0);
         memory.in_flight.charge(&mut self.charged_in_flight, in_flight * REQUEST_CHARGE);
+        if let Some(reader) = &mut self.long_reader {
+            reader.follow(&self.queue);
+        }
     }
 
     /// Releases the memory charges of a closing connection.

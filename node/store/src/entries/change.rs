@@ -289,6 +289,13 @@ fn copy(bytes: &[u8]) -> Bytes {
 /// From this length on, a value may stay in the buffer in which it has arrived: see [`NewValue::adopt`].
 pub const MIN_ADOPTED_VALUE: usize = 4 << 20;
 
+/// Whether so many bytes should keep the buffer that they are in: a copy would strain the headroom, and they keep
+/// little else alive.
+#[inline]
+pub fn fills_buffer(bytes: usize, buffer_bytes: usize) -> bool {
+    bytes >= MIN_ADOPTED_VALUE && bytes >= buffer_bytes - buffer_bytes / 64
+}
+
 /// The value to store: like a `Cow`, but an owned value can be shared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NewValue<'a> {
@@ -307,12 +314,11 @@ impl NewValue<'_> {
         }
     }
 
-    /// Shares a borrowed value with `owner`, a part of a buffer of `buffer_bytes`, if the value is so long that a copy
-    /// would strain the headroom, and keeps little else of the buffer alive.
+    /// Shares a borrowed value with `owner`, a part of a buffer of `buffer_bytes`, if it [fills](fills_buffer) that.
     #[cold]
     pub fn adopt(&mut self, owner: &Bytes, buffer_bytes: usize) {
         if let Self::Borrowed(value) = *self
-            && value.len() >= MIN_ADOPTED_VALUE.max(buffer_bytes - buffer_bytes / 64)
+            && fills_buffer(value.len(), buffer_bytes)
             && owner.as_ptr_range().contains(&value.as_ptr())
         {
             *self = Self::Owned(owner.slice_ref(value));

@@ -39,7 +39,9 @@ use mizuya_wire::admin::DatabaseSize;
 
 pub use self::{
     allocation::page_usage::PageUsage,
-    change::{Cause, Change, ChangeOf, CollectionEdit, MIN_ADOPTED_VALUE, NewValue, Op, Record, StringPatch},
+    change::{
+        Cause, Change, ChangeOf, CollectionEdit, MIN_ADOPTED_VALUE, NewValue, Op, Record, StringPatch, fills_buffer,
+    },
     defrag::DefragCursor,
     digest::RangeDigest,
     entry::{CompressedView, DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},

@@ -3,7 +3,7 @@
 
 use mizuya_store::{
     clock::Millis,
-    commands::{Access, Args, request::KeySet},
+    commands::{Access, Args, command_table::Cost, request::KeySet},
     partition::Partition,
     resp::Reply,
 };
@@ -19,8 +19,8 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(super) struct Requirements<'a> {
     pub(crate) access: Access,
-    /// The request may store or copy much more than its own size (rule M4, growth).
-    pub(super) may_grow: bool,
+    /// Set if the request may store or copy much more than its own size (rule M4, growth).
+    pub(super) growth: Option<Cost>,
     pub(crate) args: &'a Args<'a>,
 }
 
@@ -38,10 +38,10 @@ impl Requirements<'_> {
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let writes = self.access == Access::Write;
-        if writes && (!evict_if_needed(self.args, cx) || self.may_grow && partitions.is_growing_too_fast()) {
+        if writes && (!evict_if_needed(self.args, cx) || self.growth.is_some() && partitions.is_growing_too_fast()) {
             return Err(Execution::RetryUntil(deadline));
         }
-        if self.may_grow && partitions.is_out_of_room() {
+        if self.growth.is_some_and(|cost| partitions.is_out_of_room(cost)) {
             return Err(Execution::Locked(KeySet::default()));
         }
         let mut copy = partitions.lock(partition);

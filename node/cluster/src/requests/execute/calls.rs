@@ -8,7 +8,7 @@ use mizuya_settings::memory::UNCOMMITTED;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
-        command_table::FEW_ARGS,
+        command_table::{Cost, FEW_ARGS},
         request::{AttemptId, Call, CallAction, KeySet, RunReply, Step, Transaction},
         transaction::MAX_PROCESSED_BYTES,
     },
@@ -210,7 +210,7 @@ fn keep(copy: &mut PartitionCopy, id: AttemptId, attempt: Attempt) {
 /// nor fail.
 fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
     let partitions = &cx.shared.partitions;
-    if partitions.is_out_of_room() && commands.read_args() > FEW_ARGS {
+    if partitions.is_out_of_room(Cost::Small) && commands.read_args() > FEW_ARGS {
         return Some(Declined::NotNow.reply());
     } else if commands.access() == Access::Read {
         return copy.read_quorum_error();

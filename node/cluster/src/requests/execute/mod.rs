@@ -21,12 +21,12 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        self, Access, CommandOutcome, Context, borrow_args,
+        self, Access, CommandOutcome, Context, MAX_KEYS_AT_ONCE, borrow_args,
         command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
         request::{KeySet, LockMode, size_of_args},
     },
-    entries::{Change, Key, MIN_ADOPTED_VALUE, MIN_SHARED_VALUE, Value, is_hidden},
+    entries::{Change, Key, MIN_ADOPTED_VALUE, Value, is_hidden},
     resp::Reply,
 };
 
@@ -41,6 +41,9 @@ use crate::{
     protocol::origin::Origin,
     replica::PartitionCopy,
 };
+
+/// From this length on, looking up a value's predecessor costs less than evicting for it.
+const LONG_VALUE: usize = 64 << 10;
 
 /// A command whose changes are applied, but possibly not replicated yet.
 pub(super) struct Executed {
@@ -88,10 +91,12 @@ pub(super) fn execute(
     if command.id == CommandId::Dump && cx.shared.partitions.is_growing_too_fast() {
         return Execution::RetryUntil(deadline);
     }
-    if cx.is_busy() && command.may_be_slow() {
+    if cx.is_busy() && (command.may_be_slow() || args.len() > MAX_KEYS_AT_ONCE) {
         return Execution::Locked(KeySet::default());
     }
-    let requirements = Requirements { access: command.access, may_grow: command.may_copy_much(args.len()), args };
+    let added = added_by_long_set(routed, cx);
+    let growth = command.may_copy_much(args.len()).then_some(command.cost);
+    let requirements = Requirements { access: command.access, growth, args: added.as_ref().map_or(args, |it| it) };
     let mut copy = match requirements.admit(partition, deadline, cx) {
         Ok(copy) => copy,
         Err(execution) => return execution,
@@ -107,6 +112,21 @@ pub(super) fn execute(
     let reply = execute_locked(origin, &mut copy, routed, cx);
     cx.shared.slow_lane.count(work_before, cx.effects);
     reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
+}
+
+/// Returns the key of a long `SET`, and as much of its value as exceeds the one that it replaces. Only that needs to be
+/// evicted.
+#[inline]
+fn added_by_long_set<'a>(routed: RoutedCommand<'a>, cx: &CallContext<'_>) -> Option<[&'a [u8]; 2]> {
+    let (CommandId::Set, [_, key, value, ..]) = (routed.command.id, routed.args) else { return None };
+    (value.len() >= LONG_VALUE).then(|| {
+        let copy = cx.shared.partitions.lock_to_read(routed.partition);
+        let replaced = match copy.store.peek(map_of(routed, cx.shared), *key, cx.now()).map(|entry| entry.value()) {
+            Some(Value::Shared(former)) => former.len().min(value.len()),
+            _ => 0,
+        };
+        [*key, &value[replaced..]]
+    })
 }
 
 /// Executes a queued command like [`execute`].
@@ -250,16 +270,14 @@ pub(super) fn execute_on_store(
     }
     if command.id == CommandId::Dump {
         partitions.count_growth(reply.size_hint());
-    } else if command.may_copy_much(args.len()) {
-        let max_copied = if command.cost == Cost::Large { usize::MAX } else { args.len() * MIN_SHARED_VALUE };
-        partitions.count_reply(reply.size_hint().min(max_copied));
+    } else if command.cost == Cost::Large {
+        partitions.count_reply(reply.size_hint());
     }
     if outcome.changes.is_empty() {
         return Executed::unchanged(reply);
     }
     let written: usize = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
     cx.effects.work += written / 4;
-    cx.effects.written += written.max(size_of_args(args));
     let may_grow = command.cost == Cost::Large && !copy.is_private();
     let growth = if may_grow { written + copied_by(&outcome.changes, copy, clock.now) } else { 0 };
     if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut outcome.changes[..]) {

@@ -11,7 +11,9 @@ use std::time::Duration;
 use mizuya_script::{Call, Limits};
 use mizuya_store::{
     commands::{
-        borrow_args, only_partition, partition_of_only_key,
+        borrow_args,
+        command_table::Cost,
+        only_partition, partition_of_only_key,
         request::{KeySet, Script, size_of_args},
         script::{Arguments, Calls, Rights, access_of, allows_oom},
     },
@@ -75,7 +77,7 @@ impl Invocation<'_> {
                 task_resources.time_in_micros(clock)
             });
         let running = &task_resources.running_scripts;
-        let is_runaway = running.is_runaway(source, clock.now);
+        let is_runaway = running.runaway.is(source, clock.now);
         let is_resting = running.is_resting(clock.now);
         let limits = if is_runaway || is_resting {
             Limits::new(SHORT_TIME, task_resources.max_value())
@@ -83,6 +85,14 @@ impl Invocation<'_> {
             let overtime_until = (cx.shared.config.timing.replica_timeout / 2).min(MAX_OVERTIME);
             Limits { overtime_until, ..Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value()) }
         };
+        let heap = running.reserve_heap(&cx.shared.partitions.room, limits.memory);
+        let is_heap_reduced = heap.amount() < limits.memory;
+        // An attempt holds locks, and so must not wait (rule X5, no waiting with locks).
+        let for_memory = if copy.is_private() { Halt::Failed(NOT_NOW) } else { Halt::Locked(KeySet::default()) };
+        if is_heap_reduced && running.hungry.is(source, clock.now) {
+            return Err(for_memory);
+        }
+        let limits = Limits { memory: heap.amount(), ..limits };
         cx.random = mix(cx.random);
         let call = Call { text: source, keys, args, limits, random: cx.random };
         let mut locked = None;
@@ -122,11 +132,15 @@ impl Invocation<'_> {
             })
         });
         cx.effects.work += ran.work;
+        if ran.lacked_memory && is_heap_reduced {
+            running.hungry.set(source, clock.now + ran.duration);
+            return Err(for_memory);
+        }
         if ran.work > limits.time.as_nanos() as usize && !is_runaway {
             if !is_resting {
                 running.rest_after(clock.now, ran.duration);
                 if ran.result.as_ref().is_err_and(|error| error.declined().is_none()) {
-                    running.add_runaway(source, clock.now);
+                    running.runaway.set(source, clock.now);
                 }
             } else if ran.result.is_err() {
                 return Err(Halt::Failed(NOT_NOW));
@@ -165,7 +179,7 @@ pub(crate) fn try_local_script(
     let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
     words.extend_from_slice(arguments.keys);
     words.extend_from_slice(arguments.args);
-    let requirements = Requirements { access, may_grow: true, args: &words };
+    let requirements = Requirements { access, growth: Some(Cost::Large), args: &words };
     let scope = Scope { origin: &Origin::Client(request_id), partition, options };
     let cx = &mut batch.call(shared, effects);
     if cx.is_busy() {

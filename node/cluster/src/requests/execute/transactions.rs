@@ -8,7 +8,6 @@ use mizuya_store::{
         request::{AtLimit, KeySet, Request, Step, Transaction, WatchedKey, size_of_args},
         transaction::MAX_READ_BYTES,
     },
-    entries::MIN_SHARED_VALUE,
     resp::{Declined, Reply},
     version,
 };
@@ -33,8 +32,9 @@ pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> 
     }
     let words = body.words();
     let reads_much = || matches!(body, Request::Transaction(it) if it.read_args() > FEW_ARGS);
-    let may_grow = body.cost() == Cost::Large || cx.shared.partitions.is_out_of_room() && reads_much();
-    let requirements = Requirements { access: body.access(), may_grow, args: &words };
+    let cost = body.cost();
+    let may_grow = cost == Cost::Large || cx.shared.partitions.is_out_of_room(cost) && reads_much();
+    let requirements = Requirements { access: body.access(), growth: may_grow.then_some(cost), args: &words };
     let scope = Scope::of(request);
     scope.execute_atomically(requirements, request.deadline, cx, |copy, cx| match body {
         Request::Script(script) => {
@@ -77,13 +77,12 @@ pub(super) fn execute_steps(
     if *uses_reserve {
         budget.allowance = Allowance::Reserve;
     }
-    let (mut replies, mut reads) = (Vec::with_capacity(steps.len()), 0);
+    let mut replies = Vec::with_capacity(steps.len());
     for step in steps {
         let result = match step {
             Step::Command(database, args) => {
                 let args = &borrow_args(args);
                 command_table::lookup(args).map_or_else(Ok, |command| {
-                    reads += command.read_args(args);
                     budget.execute_step(copy, scope.origin, scope.in_database(*database).route(command, args), cx)
                 })
             }
@@ -101,7 +100,6 @@ pub(super) fn execute_steps(
             _ => break,
         }
     }
-    cx.shared.partitions.count_reply(budget.reply_bytes.min(reads * MIN_SHARED_VALUE));
     replies.resize(steps.len(), Declined::TooLarge.reply());
     Ok(Reply::Array(replies))
 }

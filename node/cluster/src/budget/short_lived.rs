@@ -1,0 +1,88 @@
+//! Tells the memory that a process needs for a moment from the memory that it will keep.
+//!
+//! Besides entries, a process allocates lasting things, such as connections and subscriptions, and short-lived ones,
+//! such as replies. The sizes alone don't tell them apart, because overload can last too. But a full
+//! [`Room`](mizuya_limits::Room) admits no new work, so short-lived memory soon drains from it. What keeps it full for
+//! a whole [`PERIOD`] is lasting.
+
+use std::time::Duration;
+
+use mizuya_store::clock::Millis;
+
+/// Longer than clients may stall before they are shed.
+const PERIOD: Duration = Duration::from_secs(2);
+
+/// The bytes that a process has allocated besides its entries. Only their differences matter.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample {
+    pub now: i64,
+    /// The least since the previous sample.
+    pub lowest: i64,
+    /// The bytes may include a burst that goes on: the process is large, and has still admitted new work.
+    pub is_inconclusive: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct ShortLived {
+    bytes: u64,
+    /// The most `bytes` in the previous period and in this one.
+    peaks: [u64; 2],
+    /// The part of a sample that is lasting.
+    lasting: Option<i64>,
+    /// The least of this period's samples, or `i64::MIN` if one was inconclusive.
+    lowest: i64,
+    period_ends: Millis,
+}
+
+impl ShortLived {
+    pub fn record(&mut self, sample: Sample, now: Millis) {
+        self.lowest = if sample.is_inconclusive { i64::MIN } else { self.lowest.min(sample.lowest) };
+        let mut lasting = self.lasting.unwrap_or(i64::MAX);
+        if now >= self.period_ends {
+            let accepted = self.lowest.saturating_sub(lasting).max(0);
+            lasting += accepted;
+            self.peaks = [self.peaks[1].saturating_sub(accepted as u64), 0];
+            (self.lowest, self.period_ends) = (i64::MAX, now + PERIOD);
+        }
+        let lasting = *self.lasting.insert(lasting.min(sample.lowest));
+        self.bytes = sample.now.abs_diff(lasting);
+        self.peaks[1] = self.peaks[1].max(self.bytes);
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the short-lived bytes that were freed in the last seconds. Their pages may not be free yet.
+    pub fn recently_freed(&self) -> u64 {
+        self.peaks[0].max(self.peaks[1]) - self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes a sample each second. Returns the short-lived and the recently freed bytes after each.
+    fn record<const N: usize>(samples: [i64; N], is_inconclusive: bool) -> ([u64; N], [u64; N]) {
+        let mut memory = ShortLived::default();
+        let mut seconds = 0..;
+        let results = samples.map(|now| {
+            memory.record(Sample { now, lowest: now, is_inconclusive }, Millis(seconds.next().unwrap() * 1000));
+            (memory.bytes(), memory.recently_freed())
+        });
+        (results.map(|(bytes, _)| bytes), results.map(|(_, freed)| freed))
+    }
+
+    #[test]
+    fn a_burst_is_short_lived_and_is_remembered_for_a_while() {
+        assert_eq!(record([100, 150, 100, 100, 100, 90], false), ([0, 50, 0, 0, 0, 0], [0, 0, 50, 50, 0, 0]));
+    }
+
+    #[test]
+    fn growth_becomes_lasting_only_if_no_new_work_can_explain_it() {
+        let samples = [100, 100, 150, 150, 150, 160];
+        assert_eq!(record(samples, false), ([0, 0, 50, 50, 0, 10], [0; 6]));
+        assert_eq!(record(samples, true).0, [0, 0, 50, 50, 50, 60]);
+    }
+}

@@ -1,0 +1,73 @@
+//! Bursts that need more short-lived memory than a full pod has (rule M7, room).
+
+mod as_root {
+    use std::thread;
+
+    use mizuya_testkit::{Answer, Client, frame};
+
+    use crate::{
+        memory_limit::write,
+        pods::{PAGE_BYTES, PAGES, Pods},
+    };
+
+    /// Runs so many clients at once, spread over the pods. Returns their results.
+    fn crowd<T: Send>(pods: &Pods, clients: usize, run: impl Fn(usize, Client) -> T + Sync) -> Vec<T> {
+        let run = |number: usize| run(number, pods.network.client(1 + (number % 3) as u8));
+        thread::scope(|scope| {
+            let threads: Vec<_> = (0..clients).map(|number| scope.spawn(move || run(number))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        })
+    }
+
+    /// Returns an `MGET` of so many recently written pages.
+    fn mget(number: usize, values: usize) -> Vec<String> {
+        let keys = (0..values).map(|key| format!("page:{}", PAGES - 1 - number * 200 - key));
+        std::iter::once("MGET".to_owned()).chain(keys).collect()
+    }
+
+    fn read_2_mb(number: usize, mut client: Client) {
+        let values = client.pipeline(&[mget(number, 2000)]).remove(0).items;
+        assert_eq!(values.iter().filter(|value| value.text.starts_with('$')).count(), 2000);
+    }
+
+    /// A slow machine refuses a script that has waited for seconds.
+    fn build_4_mb(number: usize, mut client: Client) {
+        let key = format!("key:{number}");
+        match client.call(&[b"EVAL", b"return string.rep('x', 4000000)", b"1", key.as_bytes()]) {
+            Answer::Value(value) => assert_eq!(value.len(), 4_000_000),
+            Answer::Line(error) => assert!(error.starts_with("-OVERLOADED"), "{error}"),
+        }
+    }
+
+    /// One test, because filling the pods takes as long as the bursts.
+    #[test]
+    #[ignore = "needs root"]
+    fn full_nodes_keep_99_percent_of_their_keys_through_bursts_of_reads_and_scripts() {
+        let pods = Pods::three_full();
+        let mut observer = pods.network.client(1);
+        let mut count_keys = || observer.ask_text("DBSIZE")[1..].parse::<usize>().unwrap();
+        let before = count_keys();
+        let mut check = |burst: &str| {
+            pods.assert_alive();
+            let after = count_keys();
+            assert!(after >= before / 100 * 99, "{after} of {before} keys are left after {burst}");
+        };
+        crowd(&pods, 300, read_2_mb);
+        check("long replies");
+        crowd(&pods, 100, |number, mut client| match number {
+            ..30 => write(&mut client, &["SET", "page"], PAGES - 2000..PAGES, PAGE_BYTES),
+            _ => read_2_mb(number, client),
+        });
+        check("long replies beside overwrites");
+        crowd(&pods, 30, build_4_mb);
+        check("scripts");
+        let stalled = crowd(&pods, 60, |number, client| {
+            client.write(&frame(&mget(number, 4000)));
+            client
+        });
+        // These wait behind the stalled clients, until those are shed.
+        crowd(&pods, 3, read_2_mb);
+        drop(stalled);
+        check("unread replies");
+    }
+}

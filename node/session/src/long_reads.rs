@@ -1,0 +1,167 @@
+//! Admits the commands whose replies may copy megabytes, in the order of their arrival (rule M1, long replies).
+//!
+//! Other members may hold most of such a reply until the client reads it. If they had to make it wait, two replies
+//! could each hold at one member what the other needs. So the client's node reserves the whole reply in its own
+//! [`Room`] before it asks anyone: the most that it can copy at first, and its real size once that is known.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    },
+    task::Waker,
+};
+
+use mizuya_limits::Room;
+use parking_lot::Mutex;
+
+use crate::reply_queue::ReplyQueue;
+
+/// The long reads of all connections.
+#[derive(Default)]
+pub(crate) struct LongReads {
+    /// The sum of the [`LongReader::reserved`].
+    reserved: AtomicUsize,
+    /// The waiting connections, by ticket.
+    line: Mutex<BTreeMap<u64, Waker>>,
+    has_line: AtomicBool,
+}
+
+impl LongReads {
+    pub(crate) fn has_line(&self) -> bool {
+        self.has_line.load(Relaxed)
+    }
+
+    /// Whether a command may start that has waited for nobody. The reservations may always take `least` bytes, because
+    /// the room may be full of the commands that wait.
+    #[inline]
+    pub(crate) fn is_open(&self, room: &Room, least: usize) -> bool {
+        !self.has_line() && self.fits(room, least)
+    }
+
+    fn fits(&self, room: &Room, least: usize) -> bool {
+        self.reserved.load(Relaxed) < room.free().max(least)
+    }
+}
+
+/// One connection's part of the [`LongReads`], which it gives up when dropped.
+pub(crate) struct LongReader {
+    all: Arc<LongReads>,
+    reserved: usize,
+    ticket: Option<u64>,
+    /// The connection has asked for its turn since [`LongReader::begin_round`].
+    has_asked: bool,
+}
+
+impl LongReader {
+    pub(crate) fn new(all: &Arc<LongReads>) -> Self {
+        Self { all: all.clone(), reserved: 0, ticket: None, has_asked: false }
+    }
+
+    /// Returns true if the connection may start its command. Otherwise it stands in line, and `waker` is woken when it
+    /// becomes the first.
+    pub(crate) fn take_turn(&mut self, room: &Room, least: usize, waker: impl FnOnce() -> Waker) -> bool {
+        self.has_asked = true;
+        self.ticket.get_or_insert_with(|| {
+            let mut line = self.all.line.lock();
+            let ticket = line.last_key_value().map_or(0, |(last, _)| last + 1);
+            line.insert(ticket, waker());
+            self.all.has_line.store(true, Relaxed);
+            ticket
+        });
+        let may_start = self.is_first() && self.all.fits(room, least);
+        if may_start {
+            self.leave_line();
+        }
+        may_start
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.ticket.is_some()
+    }
+
+    /// Whether only memory is missing. Nothing signals that it was freed.
+    pub(crate) fn is_first(&self) -> bool {
+        self.ticket.is_some_and(|ticket| self.all.line.lock().keys().next() == Some(&ticket))
+    }
+
+    pub(crate) fn begin_round(&mut self) {
+        self.has_asked = false;
+    }
+
+    /// Leaves the line if the connection now waits for something else. Returns whether anything is left of this.
+    pub(crate) fn end_round(&mut self) -> bool {
+        if !self.has_asked {
+            self.leave_line();
+        }
+        self.is_waiting() || self.reserved > 0
+    }
+
+    fn leave_line(&mut self) {
+        let Some(ticket) = self.ticket.take() else { return };
+        let mut line = self.all.line.lock();
+        line.remove(&ticket);
+        self.all.has_line.store(!line.is_empty(), Relaxed);
+        let next = line.first_key_value().filter(|(first, _)| **first > ticket).map(|(_, waker)| waker.clone());
+        drop(line);
+        next.into_iter().for_each(Waker::wake);
+    }
+
+    /// The bytes that this connection's unsent replies have copied, or may still copy.
+    pub(crate) fn reserved(&self) -> usize {
+        self.reserved
+    }
+
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.reserved += bytes;
+        self.all.reserved.fetch_add(bytes, Relaxed);
+    }
+
+    /// Lowers the reservation to the replies that are left, once their sizes are known.
+    pub(crate) fn follow(&mut self, queue: &ReplyQueue) {
+        if queue.awaited().is_empty() {
+            let left = queue.remote_bytes() + queue.partial_bytes + queue.unread_bytes();
+            self.release(self.reserved.saturating_sub(left));
+        }
+    }
+
+    fn release(&mut self, bytes: usize) {
+        if bytes > 0 {
+            self.reserved -= bytes;
+            self.all.reserved.fetch_sub(bytes, Relaxed);
+        }
+    }
+}
+
+impl Drop for LongReader {
+    fn drop(&mut self) {
+        self.release(self.reserved);
+        self.leave_line();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mizuya_limits::Allowance;
+
+    use super::*;
+
+    const LEAST: usize = 100;
+
+    #[test]
+    fn without_room_readers_take_turns_in_the_order_of_their_arrival() {
+        let (all, room) = (Arc::default(), Room::default());
+        room.set(Allowance::NONE);
+        let [mut holder, mut first, mut second, mut third] = [(); 4].map(|()| LongReader::new(&all));
+        let take_turn = |reader: &mut LongReader| reader.take_turn(&room, LEAST, || Waker::noop().clone());
+        assert!(all.is_open(&room, LEAST));
+        holder.reserve(LEAST);
+        assert!(!take_turn(&mut first) && !take_turn(&mut second) && !take_turn(&mut third));
+        drop(holder);
+        assert!(!all.is_open(&room, LEAST) && !take_turn(&mut second) && take_turn(&mut first));
+        // A connection that waits for its client instead holds nobody up.
+        second.begin_round();
+        assert!(!second.end_round() && take_turn(&mut third) && all.is_open(&room, LEAST));
+    }
+}
