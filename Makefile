@@ -205,8 +205,9 @@ loads: install ## Test that spec.postgres.loads respects maxAge and its connecti
 chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, and compresses if it is odd; ONLY=part of a fault's name.
 	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
 
-attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY="part of a name|another".
-	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
+attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY="part of a name|another", SEED=first seed of the random attack, SEEDS=their number.
+	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)") \
+		$(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS))
 
 monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name; PICTURES=1 takes the screenshots, of a release build.
 	@.ci/tools go openssl prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter)

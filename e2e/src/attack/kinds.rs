@@ -1,5 +1,6 @@
 //! The attacks, most severe first.
 
+use super::bursts::{self, Work};
 use super::client::{RawClient, bulk, command};
 use super::collections::{self, Collection, ScriptKeys};
 use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, pubsub, repeat, require_served_unless_shed};
@@ -35,6 +36,7 @@ const ALL_SUCCEED: &str = "every command succeeds";
 const ALL_DELIVERED: &str = "every PUBLISH succeeds, and every subscriber gets every message";
 const SERVED_OR_SHED: &str = "each client gets its replies when it reads, unless a full node has shed the client";
 const SHED_EVEN_IF_EMPTY: &str = "each client gets its replies when it reads, or is shed";
+const KEYS_KEPT: &str = "every client gets its replies or, for a slow command, OVERLOADED; 99 % of the keys stay";
 const REFUSED: &str = "each client gets a protocol error and is disconnected";
 const CLOSED: &str = "the node closes every connection";
 const NO_EFFECT: &str = "nothing is written, and every pod accepts a large value afterwards";
@@ -304,10 +306,48 @@ pub(super) const ALL: &[Attack] = &[
         outcome: "every PUBLISH succeeds, and the subscribers stay connected without a message",
         run: |target| pubsub::hostile_patterns(target).boxed_local(),
     },
+    Attack {
+        name: "burst: 300 clients read 2 MB with MGET",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::run(target, &[(300, Work::Read(2000, 1000))]).boxed_local(),
+    },
+    Attack {
+        name: "burst: 70 clients read 2 MB, and 30 overwrite",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::run(target, &[(70, Work::Read(2000, 1000)), (30, Work::Overwrite(20_000))]).boxed_local(),
+    },
+    Attack {
+        name: "burst: 30 clients list 3 MB of KEYS",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::run(target, &[(30, Work::List(20_000))]).boxed_local(),
+    },
+    Attack {
+        name: "burst: 30 scripts build 4 MB",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::run(target, &[(30, Work::Build(4_000_000))]).boxed_local(),
+    },
+    Attack {
+        name: "burst: 30 clients overwrite a long value",
+        outcome: KEYS_KEPT,
+        run: |target| {
+            async { bursts::run(target, &[(30, Work::Overwrite(target.large_value_bytes))]).await }.boxed_local()
+        },
+    },
+    Attack {
+        name: "burst: 100 clients overwrite 1 MiB",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::run(target, &[(100, Work::Overwrite(MIB))]).boxed_local(),
+    },
+    Attack {
+        name: "burst: 300 clients intersect sets of 100,000",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::run(target, &[(300, Work::Intersect(100_000))]).boxed_local(),
+    },
+    Attack { name: "burst: a random mix", outcome: KEYS_KEPT, run: |target| bursts::run_random(target).boxed_local() },
 ];
 
 /// Stores `count` values of `size` bytes, spread over the partitions, and returns their keys.
-async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result<Vec<String>> {
+pub(super) async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result<Vec<String>> {
     let keys: Vec<String> = (0..count).map(|number| format!("{name}:{number}")).collect();
     let mut client = RawClient::open(target.addresses[0]).await?;
     for key in &keys {
@@ -351,7 +391,7 @@ async fn write_all(mut client: RawClient, name: &str, keys: Range<usize>, size: 
 }
 
 /// Deletes keys, all of which must exist.
-async fn delete(target: &Target, keys: &[String]) -> Result<()> {
+pub(super) async fn delete(target: &Target, keys: &[String]) -> Result<()> {
     let mut args: Vec<&[u8]> = vec![b"DEL"];
     args.extend(keys.iter().map(String::as_bytes));
     RawClient::open(target.addresses[0]).await?.expect(&command(&args), &format!(":{}\r\n", keys.len())).await

@@ -4,6 +4,7 @@
 //! acknowledged key is lost or wrong. The attacks run on an empty cache and again on a full one. All keys but the
 //! ballast have `eviction: last`, so both runs expect the same replies, except for [`Target::require_served_or_shed`].
 
+mod bursts;
 mod client;
 mod collections;
 mod kinds;
@@ -13,10 +14,12 @@ use crate::load::{Load, Retries};
 use crate::testbed::cache::READY_LIMIT;
 use crate::testbed::{Authority, Cache, Kubernetes, operator};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use client::RawClient;
 use kinds::Attack;
 use mizuya_local_kubernetes::Cluster;
 use serde_json::json;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -59,9 +62,33 @@ struct Target {
     /// More than the pods can hold.
     fill_bytes: usize,
     fullness: Fullness,
+    /// For the random attack.
+    seeds: Range<u64>,
 }
 
 impl Target {
+    async fn count_keys(&self) -> Result<usize> {
+        let mut client = RawClient::open(self.addresses[0]).await?;
+        client.expect(b"DBSIZE\r\n", ":").await?;
+        Ok(client.read_line().await?.parse()?)
+    }
+
+    /// Writes ballast into a full cache until it evicts, because an attack displaces ballast and deletes its own keys.
+    async fn refill(&self, name: &str) -> Result<()> {
+        const STEP_KEYS: usize = 8000;
+        if self.fullness == Fullness::Empty {
+            return Ok(());
+        }
+        for step in 0..self.fill_bytes / (STEP_KEYS << 10) {
+            let before = self.count_keys().await?;
+            kinds::add_ballast(self, &format!("{name}:{step}"), STEP_KEYS << 10).await?;
+            if self.count_keys().await? < before + STEP_KEYS / 2 {
+                return Ok(());
+            }
+        }
+        bail!("the cache is not full after {} MiB more", self.fill_bytes / MIB)
+    }
+
     /// Checks the results of clients that left replies unread. An empty cache must serve them all.
     fn require_served_or_shed(&self, results: Vec<Result<()>>) -> Result<()> {
         match self.fullness {
@@ -112,8 +139,8 @@ pub enum Selection<'a> {
     One(usize),
 }
 
-/// Runs attacks against pods with this memory limit, such as `256Mi`.
-pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
+/// Runs attacks against pods with this memory limit, such as `256Mi`. The random attack runs once for each seed.
+pub async fn run(memory: &str, selection: Selection<'_>, seeds: Range<u64>) -> Result<()> {
     let attacks: Vec<&Attack> = match selection {
         Selection::Named(only) => {
             kinds::ALL.iter().filter(|attack| only.split('|').any(|part| attack.name.contains(part))).collect()
@@ -134,7 +161,7 @@ pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
     kubernetes.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let cache = Cache::named(&kubernetes, NAMESPACE, NAME);
     let other = Cache::named(&kubernetes, NAMESPACE, FLUSHED_NAME);
-    let result = attack_all(&cache, &other, memory, &attacks, selection).await;
+    let result = attack_all(&cache, &other, memory, &attacks, selection, seeds).await;
     if result.is_ok() {
         kubernetes.remove_caches_and_namespace(NAMESPACE).await?;
     } else {
@@ -177,6 +204,7 @@ async fn attack_all(
     memory: &str,
     attacks: &[&Attack],
     selection: Selection<'_>,
+    seeds: Range<u64>,
 ) -> Result<()> {
     let tls = create_target(cache, memory).await?;
     let rules = json!([{ "prefix": PINNED, "eviction": "never" }]);
@@ -192,6 +220,7 @@ async fn attack_all(
         flushed: other.pod_addresses().await?,
         large_value_bytes: if max_bytes >= 512 * MIB { 40 << 20 } else { 9 << 20 },
         fullness: Fullness::Empty,
+        seeds,
     };
     let states: &[Fullness] =
         if matches!(selection, Selection::Named(_)) { &[Fullness::Empty, Fullness::Full] } else { &[Fullness::Empty] };
@@ -199,7 +228,7 @@ async fn attack_all(
     for fullness in states {
         target.fullness = *fullness;
         let title = format!("{fullness:?} pods with {memory}");
-        println!("{title:<64} {:>12} {:>12} {:>8} {:>9}", "longest wait", "peak memory", "errors", "restarts");
+        println!("{title:<64} longest wait  peak memory keys kept   errors  restarts");
         failed.extend(attack_under_load(&[cache, other], &target, attacks).await?);
     }
     if failed.is_empty() {
@@ -220,10 +249,9 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
     load.wait_for_writes(WRITES_AFTER_ATTACK).await?;
     let mut failed = Vec::new();
     let mut restarts = count_restarts(caches).await?;
-    for attack in attacks {
-        if fullness == Fullness::Full {
-            refill(cache, target).await?;
-        }
+    for (number, attack) in attacks.iter().enumerate() {
+        target.refill(&number.to_string()).await.context("can't refill the cache")?;
+        let keys = target.count_keys().await?;
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
@@ -231,10 +259,11 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
         load.wait_for_writes(WRITES_AFTER_ATTACK).await.with_context(|| format!("after: {}", attack.name))?;
         let before = std::mem::replace(&mut restarts, count_restarts(caches).await?);
         println!(
-            "{:<64} {:>9} ms {:>8} MiB {:>8} {:>9}",
+            "{:<64} {:>9} ms {:>8} MiB {:>7} % {:>8} {:>9}",
             attack.name,
             load.take_longest_downtime().0,
             peak_mebibytes(cache, attack).await?,
+            (100 * (target.count_keys().await? + 1) / (keys + 1)).min(100),
             load.errors() - errors,
             restarts - before
         );
@@ -254,22 +283,6 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
     }
     cache.require_no_checked_key_evicted().await?;
     Ok(failed)
-}
-
-/// Writes ballast until the cache evicts, because the previous attack has displaced ballast and deleted its own keys.
-async fn refill(cache: &Cache, target: &Target) -> Result<()> {
-    const STEP_BYTES: usize = 8 * MIB;
-    let evictions = async || -> Result<u64> {
-        Ok(cache.node_statuses().await?.iter().map(|status| status.totals.unwrap_or_default().evictions).sum())
-    };
-    let before = evictions().await?;
-    for step in 0..target.fill_bytes / STEP_BYTES {
-        kinds::add_ballast(target, &format!("{before}:{step}"), STEP_BYTES).await.context("can't refill the cache")?;
-        if evictions().await? > before {
-            return Ok(());
-        }
-    }
-    bail!("the cache is not full after {} MiB more", target.fill_bytes / MIB)
 }
 
 /// Runs an attack on its own low-priority thread. Real attackers run on other machines, so the thread gets only the CPU

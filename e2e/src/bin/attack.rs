@@ -18,11 +18,18 @@ struct Arguments {
     /// Run only the attack with this index (modulo the number of attacks), on an empty cache.
     #[arg(long, conflicts_with = "only")]
     one: Option<usize>,
+    /// The first seed of the random attack.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// How many seeds the random attack runs.
+    #[arg(long, default_value_t = 1)]
+    seeds: u64,
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let named = Selection::Named(arguments.only.as_deref().unwrap_or_default());
-    attack::run(&arguments.memory, arguments.one.map_or(named, Selection::One)).await
+    let seeds = arguments.seed..arguments.seed + arguments.seeds;
+    attack::run(&arguments.memory, arguments.one.map_or(named, Selection::One), seeds).await
 }
