@@ -203,13 +203,9 @@ function maths.random(...)
     return math.floor(share * (last - first + 1)) + first
 end
 
-local find = string.find
-local function is_memory_error(err)
-    return type(err) == "string" and find(err, "not enough memory", 1, true)
-end
 -- A script that catches errors would otherwise keep catching the error that aborts it.
 local function unless_over(ok, ...)
-    if not ok and is_memory_error((...)) then host.stop_for_memory() end
+    if not ok and (...) == "not enough memory" then host.stop_for_memory() end
     if host.is_over() then error("the script was aborted", 0) end
     return ok, ...
 end
@@ -364,7 +360,7 @@ local function error_reply(result, sha)
     end
     result = type(result) == "userdata" and host_error_text(result) or tostring(result)
     -- The host undoes a script that has passed a limit.
-    if is_memory_error(result) then host.stop_for_memory() end
+    if result:find("not enough memory", 1, true) then host.stop_for_memory() end
     local line = result:match("^user_script:(%d+):") or "1"
     return { err = "ERR " .. gsub(result, "\n.*", "") .. where .. line .. "." }
 end

@@ -1,4 +1,4 @@
-//! Admits the commands whose replies may copy megabytes, in the order of their arrival (rule M1, long replies).
+//! Admits reads of many values, which their replies may copy, in the order of their arrival (rule M1, long replies).
 //!
 //! Other members may hold most of such a reply until the client reads it. If they had to make it wait, two replies
 //! could each hold at one member what the other needs. So the client's node reserves the whole reply in its own
@@ -18,11 +18,15 @@ use parking_lot::Mutex;
 
 use crate::reply_queue::ReplyQueue;
 
+/// Reads of up to so many values have [`LongReads`] of their own, so that they never wait for slow readers of megabytes.
+pub(crate) const MODEST_VALUES: usize = 128;
+
 /// The long reads of all connections.
 #[derive(Default)]
 pub(crate) struct LongReads {
-    /// The sum of the [`LongReader::reserved`].
-    reserved: AtomicUsize,
+    /// The sums of the readers' fields.
+    held: AtomicUsize,
+    promised: AtomicUsize,
     /// The waiting connections, by ticket.
     line: Mutex<BTreeMap<u64, Waker>>,
     has_line: AtomicBool,
@@ -33,22 +37,20 @@ impl LongReads {
         self.has_line.load(Relaxed)
     }
 
-    /// Whether a command may start that has waited for nobody. The reservations may always take `least` bytes, because
-    /// the room may be full of the commands that wait.
-    #[inline]
-    pub(crate) fn is_open(&self, room: &Room, least: usize) -> bool {
-        !self.has_line() && self.fits(room, least)
-    }
-
+    /// Whether there is memory for one more read. The replies may always take `least` bytes, because the room may be
+    /// full of the commands that wait.
     fn fits(&self, room: &Room, least: usize) -> bool {
-        self.reserved.load(Relaxed) < room.free().max(least)
+        self.promised.load(Relaxed) < room.free() || self.held.load(Relaxed) < least
     }
 }
 
 /// One connection's part of the [`LongReads`], which it gives up when dropped.
 pub(crate) struct LongReader {
     all: Arc<LongReads>,
-    reserved: usize,
+    /// The bytes that the connection's unsent replies have copied, or may still copy.
+    held: usize,
+    /// The part of `held` that this node has not allocated, so that its room doesn't count it.
+    promised: usize,
     ticket: Option<u64>,
     /// The connection has asked for its turn since [`LongReader::begin_round`].
     has_asked: bool,
@@ -56,12 +58,25 @@ pub(crate) struct LongReader {
 
 impl LongReader {
     pub(crate) fn new(all: &Arc<LongReads>) -> Self {
-        Self { all: all.clone(), reserved: 0, ticket: None, has_asked: false }
+        Self { all: all.clone(), held: 0, promised: 0, ticket: None, has_asked: false }
+    }
+
+    /// Takes the reservation along to other reads, and leaves the former line.
+    pub(crate) fn move_to(&mut self, all: &Arc<LongReads>) {
+        if !Arc::ptr_eq(&self.all, all) {
+            let (held, promised) = (self.held, self.promised);
+            *self = Self::new(all);
+            self.reserve(held);
+            self.lower(held, promised);
+        }
     }
 
     /// Returns true if the connection may start its command. Otherwise it stands in line, and `waker` is woken when it
     /// becomes the first.
     pub(crate) fn take_turn(&mut self, room: &Room, least: usize, waker: impl FnOnce() -> Waker) -> bool {
+        if !self.all.has_line() && self.all.fits(room, least) {
+            return true;
+        }
         self.has_asked = true;
         self.ticket.get_or_insert_with(|| {
             let mut line = self.all.line.lock();
@@ -95,7 +110,7 @@ impl LongReader {
         if !self.has_asked {
             self.leave_line();
         }
-        self.is_waiting() || self.reserved > 0
+        self.is_waiting() || self.held > 0
     }
 
     fn leave_line(&mut self) {
@@ -108,35 +123,43 @@ impl LongReader {
         next.into_iter().for_each(Waker::wake);
     }
 
-    /// The bytes that this connection's unsent replies have copied, or may still copy.
-    pub(crate) fn reserved(&self) -> usize {
-        self.reserved
+    pub(crate) fn held(&self) -> usize {
+        self.held
+    }
+
+    pub(crate) fn promised(&self) -> usize {
+        self.promised
     }
 
     pub(crate) fn reserve(&mut self, bytes: usize) {
-        self.reserved += bytes;
-        self.all.reserved.fetch_add(bytes, Relaxed);
+        self.held += bytes;
+        self.promised += bytes;
+        self.all.held.fetch_add(bytes, Relaxed);
+        self.all.promised.fetch_add(bytes, Relaxed);
     }
 
     /// Lowers the reservation to the replies that are left, once their sizes are known.
     pub(crate) fn follow(&mut self, queue: &ReplyQueue) {
         if queue.awaited().is_empty() {
-            let left = queue.remote_bytes() + queue.partial_bytes + queue.unread_bytes();
-            self.release(self.reserved.saturating_sub(left));
+            self.lower(queue.remote_bytes() + queue.partial_bytes + queue.unread_bytes(), queue.remote_bytes());
         }
     }
 
-    fn release(&mut self, bytes: usize) {
-        if bytes > 0 {
-            self.reserved -= bytes;
-            self.all.reserved.fetch_sub(bytes, Relaxed);
+    fn lower(&mut self, held: usize, promised: usize) {
+        for (own, sum, most) in
+            [(&mut self.held, &self.all.held, held), (&mut self.promised, &self.all.promised, promised)]
+        {
+            if *own > most {
+                sum.fetch_sub(*own - most, Relaxed);
+                *own = most;
+            }
         }
     }
 }
 
 impl Drop for LongReader {
     fn drop(&mut self) {
-        self.release(self.reserved);
+        self.lower(0, 0);
         self.leave_line();
     }
 }
@@ -155,13 +178,13 @@ mod tests {
         room.set(Allowance::NONE);
         let [mut holder, mut first, mut second, mut third] = [(); 4].map(|()| LongReader::new(&all));
         let take_turn = |reader: &mut LongReader| reader.take_turn(&room, LEAST, || Waker::noop().clone());
-        assert!(all.is_open(&room, LEAST));
+        assert!(take_turn(&mut holder));
         holder.reserve(LEAST);
         assert!(!take_turn(&mut first) && !take_turn(&mut second) && !take_turn(&mut third));
         drop(holder);
-        assert!(!all.is_open(&room, LEAST) && !take_turn(&mut second) && take_turn(&mut first));
+        assert!(!take_turn(&mut second) && take_turn(&mut first));
         // A connection that waits for its client instead holds nobody up.
         second.begin_round();
-        assert!(!second.end_round() && take_turn(&mut third) && all.is_open(&room, LEAST));
+        assert!(!second.end_round() && take_turn(&mut third) && !all.has_line());
     }
 }

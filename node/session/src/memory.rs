@@ -91,11 +91,11 @@ impl Account {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account or
-    /// the room is full.
+    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account is
+    /// full, or memory is short.
     #[inline]
-    fn limit(&self, room: &Room) -> usize {
-        if self.is_full() || room.is_full() { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
+    fn limit(&self, is_short: bool) -> usize {
+        if self.is_full() || is_short { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
     }
 
     #[inline]
@@ -110,6 +110,7 @@ pub struct ClientMemory {
     /// Unanswered requests. Other members may keep them until they can be executed.
     pub(crate) requests: Account,
     pub(crate) room: Arc<Room>,
+    pub(crate) modest_reads: Arc<LongReads>,
     pub(crate) long_reads: Arc<LongReads>,
     /// Counts the requests whose replies are not in the output yet, because each costs time in every tick.
     pub(crate) in_flight: Account,
@@ -127,6 +128,7 @@ impl ClientMemory {
             replies: Account::new(MAX_UNREAD_WHEN_FULL),
             requests: Account::new(MAX_SENT_WHEN_FULL),
             room,
+            modest_reads: Arc::default(),
             long_reads: Arc::default(),
             in_flight: Account::new(0),
             received: Pool::default(),
@@ -147,19 +149,20 @@ impl ClientMemory {
 
     /// Whether clients that stall should give up their memory, because others wait for it or soon will.
     pub fn is_wanted(&self) -> bool {
-        self.room.is_full() || self.long_reads.has_line()
+        self.room.is_full() || self.long_reads.has_line() || self.modest_reads.has_line()
     }
 
     /// Returns the bytes of unread replies at which a connection stops executing commands.
     #[inline]
     pub(crate) fn max_unread(&self) -> usize {
-        self.replies.limit(&self.room)
+        // Otherwise pipelines of short reads would take each byte that the line waits for.
+        self.replies.limit(self.room.is_full() || self.long_reads.has_line())
     }
 
     /// Returns the bytes of unanswered requests at which a connection stops executing commands.
     #[inline]
     pub(crate) fn max_sent(&self) -> usize {
-        self.requests.limit(&self.room)
+        self.requests.limit(self.room.is_full())
     }
 
     /// Returns the bytes of commands that a connection may hold without a reservation.
@@ -185,10 +188,11 @@ impl ClientMemory {
         self.max_unread().min(self.limit() / 2)
     }
 
-    /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it.
-    pub(crate) fn window(&self) -> usize {
+    /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it. `reserved`
+    /// bytes are the connection's already.
+    pub(crate) fn window(&self, reserved: usize) -> usize {
         let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed)).min(self.room.free());
-        (free / 64).clamp(WINDOW.0, WINDOW.1)
+        (free / 64).max(reserved).clamp(WINDOW.0, WINDOW.1)
     }
 
     /// Returns an empty reservation for [`ClientMemory::try_watch`].
@@ -299,7 +303,7 @@ mod tests {
         assert_eq!((one, memory.max_unread()), (0, MAX_UNREAD));
         memory.replies.charge(&mut one, LIMIT - STEP);
         memory.replies.charge(&mut other, STEP);
-        assert_eq!((memory.max_unread(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
+        assert_eq!((memory.max_unread(), memory.window(0)), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
         memory.replies.charge(&mut one, 0);
         assert_eq!((memory.max_unread(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
         // A full request account does not limit replies.

@@ -244,8 +244,8 @@ impl Session {
     /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
         let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
-        let reserved = self.outbox.long_reader.as_ref().map_or(0, |reader| reader.reserved());
-        let elsewhere = self.outbox.queue.remote_bytes().min(reserved);
+        let promised = self.outbox.long_reader.as_ref().map_or(0, |reader| reader.promised());
+        let elsewhere = self.outbox.queue.remote_bytes().min(promised);
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
         self.client.set_held(bytes, || self.port.backend.clock().now);

@@ -79,9 +79,10 @@ fn send_and_stall(cluster: &mut Cluster, host: usize, command: &str) -> u64 {
 fn without_room_long_reads_wait_in_turn_until_an_unread_reply_is_gone() {
     for host in [0, 1] {
         let (mut cluster, mget) = without_room(host);
-        let commands = [&mget, &mget, "MGET a b c", "HRANDFIELD h -1000", &mget, "EVAL return(1) 0"];
+        let modest = format!("MGET {}", ["missing"; 20].join(" "));
+        let commands = [&mget, &mget, &mget, &modest, "EVAL return(1) 0"];
         let sockets = commands.map(|command| send_and_stall(&mut cluster, host, command));
-        let mut have_begun = [false; 6];
+        let mut have_begun = [false; 5];
         let mut observe = |cluster: &mut Cluster| {
             cluster.run_for(300);
             std::iter::zip(&mut have_begun, sockets)
@@ -89,12 +90,38 @@ fn without_room_long_reads_wait_in_turn_until_an_unread_reply_is_gone() {
                 .for_each(|(has_begun, socket)| *has_begun = !cluster.read_bytes(socket).is_empty());
             have_begun
         };
-        assert_eq!(observe(&mut cluster), [true, false, true, false, false, false]);
+        assert_eq!(observe(&mut cluster), [true, false, false, true, true]);
         cluster.close_socket(sockets[0]);
-        assert_eq!(observe(&mut cluster), [true, true, true, false, false, false]);
-        cluster.close_socket(sockets[1]);
-        assert_eq!(observe(&mut cluster), [true, true, true, true, true, false]);
+        assert_eq!(observe(&mut cluster), [true, true, false, true, true]);
     }
+}
+
+/// Rule M1, long replies; rule C9, closed sockets.
+#[test]
+fn a_long_read_leaves_the_line_when_its_client_closes_and_a_write_behind_it_is_executed() {
+    let (mut cluster, mget) = without_room(0);
+    send_and_stall(&mut cluster, 0, &mget);
+    let socket = cluster.open_socket(0, 64 << 10);
+    cluster.send_commands(socket, &format!("{mget}\nSET written 1"));
+    cluster.run_for(5);
+    cluster.close_socket(socket);
+    cluster.run_for(600);
+    assert_eq!(cluster.ask(0, "GET written"), Reply::text("1"));
+}
+
+/// Rule M7, room.
+#[test]
+fn without_room_a_short_command_that_has_arrived_does_not_wait_for_stalled_ones() {
+    let (mut cluster, _) = without_room(0);
+    let value = "v".repeat(20_000);
+    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$20000\r\n{value}\r\n");
+    let sockets = [10_000, 10_000, set.len()].map(|bytes| {
+        let socket = cluster.open_socket(0, usize::MAX);
+        cluster.send_bytes(socket, &set.as_bytes()[..bytes]);
+        cluster.run_for(100);
+        socket
+    });
+    assert_eq!(cluster.read_bytes(sockets[2]), &b"+OK\r\n"[..]);
 }
 
 #[test]

@@ -3,10 +3,7 @@
 
 use mizuya_store::{
     clock::Millis,
-    commands::{
-        command_table::Cost,
-        request::{KeySet, Request},
-    },
+    commands::request::{KeySet, Request},
     partition::Partition,
     resp::{Declined, Reply},
 };
@@ -289,22 +286,18 @@ fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Op
         None
     } else if request.call().is_some() {
         Some(Declined::Conflict.reply())
-    } else if keys.is_empty() && lacks_room(request, cx) {
+    } else if keys.is_empty() && cx.shared.partitions.is_out_of_room(request.body.cost()) {
         Some(growing_too_fast())
     } else if keys.is_empty() && is_pipeline_running() {
         None
+    } else if keys.is_empty() && !cx.is_busy() && cx.shared.task_resources.running_scripts.hungry.is_set(now) {
+        Some(growing_too_fast())
     } else if !keys.is_empty() || !cx.is_busy() {
         Some(still_locked(request.partition))
     } else {
         cx.shared.task_resources.report.overloaded(&request.name(), now);
         Some(too_busy())
     }
-}
-
-/// Whether the request may have been waiting for memory, or for the heap of a script.
-fn lacks_room(request: &Envelope, cx: &CallContext<'_>) -> bool {
-    let (partitions, cost) = (&cx.shared.partitions, request.body.cost());
-    partitions.is_out_of_room(cost) || cost == Cost::Large && partitions.room.spare() < partitions.max_value()
 }
 
 /// Returns the error for a command whose partition was unavailable until its deadline.

@@ -63,8 +63,12 @@ impl Remembered {
         self.until.store((now + self.duration).0, Ordering::Relaxed);
     }
 
+    pub(crate) fn is_set(&self, now: Millis) -> bool {
+        now.0 < self.until.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn is(&self, source: &[u8], now: Millis) -> bool {
-        now.0 < self.until.load(Ordering::Relaxed) && self.checksum.load(Ordering::Relaxed) == checksum(source)
+        self.is_set(now) && self.checksum.load(Ordering::Relaxed) == checksum(source)
     }
 }
 
@@ -115,7 +119,11 @@ impl RunningScripts {
     /// Reserves a script's heap, of `most` bytes if there is room (rule M7, room). It takes two thirds of what other
     /// scripts leave, because its result needs memory too.
     pub(crate) fn reserve_heap(&self, room: &Room, most: usize) -> Reservation {
-        let left = room.spare().saturating_sub(self.heaps.reserved()) / 3 * 2;
+        let left = match self.heaps.reserved() {
+            // One at a time may overdraw the room, or a small pod could never run the largest script.
+            0 if room.free() >= most / 4 => most,
+            reserved => room.spare().saturating_sub(reserved) / 3 * 2,
+        };
         self.heaps.count(mutant!("script_heap_ignores_the_room", left, most).clamp(LEAST_HEAP, most))
     }
 

@@ -80,7 +80,7 @@ impl Input {
 
     /// Estimates the buffer's memory. Bytes that are too many to be compacted keep a whole read buffer.
     pub(super) fn held_bytes(&self) -> usize {
-        if self.len() < *READ_BYTES.start() { self.len() } else { self.len().max(*READ_BYTES.end()) }
+        if self.len() <= *READ_BYTES.start() { self.len() } else { self.len().max(*READ_BYTES.end()) }
     }
 
     /// Returns the buffer with space for about `wanted` more bytes. A large buffer doubles.
@@ -117,7 +117,7 @@ impl Input {
     pub fn compact(&mut self) {
         match self.len() {
             0 => self.release_buffer(),
-            length if length < *READ_BYTES.start() && !self.is_compact => {
+            length if length <= *READ_BYTES.start() && !self.is_compact => {
                 let bytes = self.bytes.as_deref().map(|bytes| Box::new(BytesMut::from(&bytes[..])));
                 self.release_buffer();
                 self.bytes = bytes;

@@ -25,7 +25,8 @@ use std::{
     time::Duration,
 };
 
-use mizuya_store::{clock::Millis, mutant, resp::OutputBuffer};
+use mizuya_cluster::LATE_AFTER;
+use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, mutant, resp::OutputBuffer};
 
 use self::{draining::Draining, late_input::Received, state::State};
 pub use self::{
@@ -55,6 +56,8 @@ const FIRST_IN_LINE: Duration = Duration::from_millis(1);
 const HOLD: Duration = Duration::from_millis(10);
 /// Late input is read ahead up to this size, which exceeds the largest send buffer that Linux gives a client.
 const MAX_READ_AHEAD: usize = 8 << 20;
+
+const GIVEN_UP: &str = "the client has closed its connection while a long read waited for memory";
 
 /// The action that the owner of a connection takes before it polls again.
 #[derive(Debug, PartialEq, Eq)]
@@ -147,7 +150,10 @@ impl Connection {
             return Step::Continue;
         }
         self.next_wait(socket).unwrap_or_else(|reason| {
-            self.session.outbox.close(CloseState::Broken);
+            // The writes that the client has sent before it closed are still executed (rule C9, closed sockets).
+            if reason != GIVEN_UP {
+                self.session.outbox.close(CloseState::Broken);
+            }
             Step::Fail(reason)
         })
     }
@@ -361,13 +367,8 @@ impl Connection {
         let mut wait = self.next_read(wanted, socket);
         let is_held_back = wait.is_throttled || wait.read == 0 && wanted > 0;
         let delayed_until = self.session.outbox.delayed_until().filter(|_| is_open);
-        let in_line = self.session.outbox.long_reader.as_ref().filter(|reader| reader.is_waiting());
-        if in_line.is_some_and(|reader| reader.is_first()) {
-            wait.shorten(FIRST_IN_LINE);
-        }
-        if (is_held_back || in_line.is_some()) && !self.session.outbox.has_output() {
-            // The node makes the client wait, so it has not stalled.
-            self.session.client.record_progress(|| self.now());
+        if is_held_back || self.session.outbox.long_reader.is_some() {
+            self.wait_for_memory(&mut wait, is_held_back, socket)?;
         }
         if is_held_back || delayed_until.is_some() {
             self.reset_stall_timer();
@@ -395,6 +396,26 @@ impl Connection {
             wait.timeout = wait.timeout.or(idle_timeout);
         }
         Ok(Step::Wait(wait))
+    }
+
+    /// Keeps a connection that waits for memory from being shed as stalled. Fails if its client has given up.
+    #[cold]
+    fn wait_for_memory(&self, wait: &mut Wait, is_held_back: bool, socket: &impl Socket) -> Result<(), &'static str> {
+        let in_line = self.session.outbox.long_reader.as_ref().filter(|reader| reader.is_waiting());
+        if let Some(reader) = in_line {
+            let has_waited = || socket.ages().is_none_or(|ages| ages.data >= LATE_AFTER);
+            if !self.session.outbox.discards && socket.is_closed_by_client() && has_waited() {
+                return Err(GIVEN_UP);
+            }
+            if reader.is_first() {
+                wait.shorten(FIRST_IN_LINE);
+            }
+        }
+        let has_sent_enough = || socket.unread_bytes() >= self.missing_bytes().min(SMALL_COMMAND);
+        if !self.session.outbox.has_output() && (in_line.is_some() || is_held_back && has_sent_enough()) {
+            self.session.client.record_progress(|| self.now());
+        }
+        Ok(())
     }
 
     /// Returns whether a drain has passed its deadline. Keeps a client that doesn't read from delaying the shutdown
@@ -476,12 +497,24 @@ impl Connection {
         if input_bytes <= small {
             self.stop_waiting_for_memory();
             wanted = wanted.min(small);
+        } else if input_bytes <= SMALL_COMMAND && self.has_arrived(socket) {
+            self.stop_waiting_for_memory();
         } else if self.reserve(input_bytes) {
             self.input.fit(self.session.parser.missing_bytes(self.input.len()));
         } else {
+            self.input.compact();
             return Wait { timeout: Some(MEMORY_RETRY), ..Wait::default() };
         }
         Wait { read: wanted, is_throttled: may_throttle && socket.is_throttled(wanted), ..Wait::default() }
+    }
+
+    /// Whether the socket has the rest of a command with few arguments. Reading it frees more memory than waiting.
+    #[cold]
+    fn has_arrived(&self, socket: &impl Socket) -> bool {
+        let Session { parser, port, .. } = &self.session;
+        parser.missing_args().is_some_and(|args| args <= FEW_ARGS)
+            && !port.memory.room.is_exhausted()
+            && socket.unread_bytes() >= self.missing_bytes().max(1)
     }
 
     fn reservation(&mut self) -> &mut InputReservation {

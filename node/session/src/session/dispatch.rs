@@ -40,7 +40,7 @@ use crate::{
     backend::Batch,
     commands::{self as connection_commands, Answer, CommandContext, may_ask_all_nodes},
     jobs::{Job, Query},
-    long_reads::LongReader,
+    long_reads::{LongReader, MODEST_VALUES},
     long_reply::PartReply,
     memory::ClientMemory,
     reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
@@ -180,25 +180,26 @@ impl Session {
     /// replies).
     #[inline]
     pub(super) fn awaits_memory(&mut self, command: &Command, args: usize) -> bool {
-        command.may_copy_much(args) && !self.admit_long_read(command, args) && !mutant!("long_read_starts_without_room")
+        // The reply of a costly command has one part, so its primary can make it wait.
+        let is_list = command.may_copy_much(args) && command.cost != Cost::Large;
+        is_list && !self.admit_list(args - 1) && !mutant!("long_read_starts_without_room")
     }
 
-    fn admit_long_read(&mut self, command: &Command, args: usize) -> bool {
+    fn admit_list(&mut self, values: usize) -> bool {
         let Self { port, client, outbox, .. } = self;
-        let ClientMemory { room, long_reads, .. } = &*port.memory;
-        // Other replies than lists have one part, so their primaries can make them wait.
-        let is_list = command.cost != Cost::Large;
-        if !is_list && !room.is_full() {
-            return true;
-        }
-        let reader = outbox.long_reader.get_or_insert_with(|| Box::new(LongReader::new(long_reads)));
+        let ClientMemory { room, modest_reads, long_reads, .. } = &*port.memory;
+        let is_modest = values <= MODEST_VALUES;
+        let reads = if is_modest { modest_reads } else { long_reads };
+        let reader = outbox.long_reader.get_or_insert_with(|| Box::new(LongReader::new(reads)));
         reader.follow(&outbox.queue);
+        if !is_modest || reader.held() == 0 {
+            reader.move_to(reads);
+        }
         let least = port.memory.least_for_long_reads();
-        let may_start = reader.reserved() < port.memory.max_unread()
-            && (long_reads.is_open(room, least) || reader.take_turn(room, least, || port.backend.waker(client.id)));
+        let may_start =
+            reader.held() < port.memory.max_unread() && reader.take_turn(room, least, || port.backend.waker(client.id));
         if may_start {
-            let values = if is_list { args.min(MAX_KEYS_AT_ONCE) } else { MAX_KEYS_AT_ONCE };
-            reader.reserve(values * MIN_SHARED_VALUE);
+            reader.reserve(values.min(MAX_KEYS_AT_ONCE) * MIN_SHARED_VALUE);
         }
         may_start
     }

@@ -124,8 +124,10 @@ impl Outbox {
     #[inline]
     pub(super) fn continue_long_reply(&mut self, port: &Port) {
         self.waits_for_reader = false;
-        loop {
-            match if self.discards { WriteProgress::Done } else { self.queue.write_long(port.memory.window()) } {
+        // Most calls find no reply in the queue.
+        while !self.queue.is_empty() {
+            let window = port.memory.window(self.long_reader.as_ref().map_or(0, |reader| reader.held()));
+            match if self.discards { WriteProgress::Done } else { self.queue.write_long(window) } {
                 WriteProgress::Done => {
                     let Some(unwanted) = self.queue.end_long() else { return };
                     port.backend.discard_replies(mutant!("failed_list_stays_on_other_members", unwanted, Vec::new()));

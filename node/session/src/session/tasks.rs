@@ -126,6 +126,12 @@ impl Session {
         if self.outbox.is_broken() && !self.waits.is_blocked() && matches!(wait, Wait::Begin(_) | Wait::Output(_)) {
             return true;
         }
+        // Nobody would get this reply.
+        let is_command = matches!(wait, Wait::Output(Output::Command(_)));
+        if self.outbox.discards && !self.waits.is_blocked() && is_command && !wait.may_start_write() {
+            self.answer(Reply::Nil);
+            return true;
+        }
         if let Some(lateness) = batch.lateness
             && !self.waits.is_blocked()
             && wait.may_start_write()

@@ -189,6 +189,11 @@ impl RequestParser {
         self.partial.as_deref().and_then(end).map_or(0, |end| end.saturating_sub(buffered))
     }
 
+    /// Returns how many arguments of an incomplete request are not parsed yet.
+    pub fn missing_args(&self) -> Option<usize> {
+        self.partial.as_ref().map(|partial| partial.progress.missing)
+    }
+
     /// Returns the memory for the positions of an incomplete request's arguments. It exceeds short arguments' own size.
     #[inline]
     pub fn allocated_bytes(&self) -> usize {
