@@ -104,10 +104,9 @@ pub(super) async fn run(target: &Target, mix: &[(usize, Work)]) -> Result<()> {
     for (number, (clients, work)) in mix.iter().enumerate() {
         crowds.push(Crowd::prepare(target, &format!("crowd{number}"), *clients, *work).await?);
     }
-    let before = target.count_keys().await?;
-    try_join_all(crowds.iter().map(|crowd| crowd.run(target))).await?;
-    let after = target.count_keys().await?;
-    ensure!(after >= before / 100 * 99, "{after} of {before} keys are left");
+    let (result, kept) = target.measure_kept(try_join_all(crowds.iter().map(|crowd| crowd.run(target)))).await?;
+    result?;
+    ensure!(kept >= 99, "{kept} % of the keys are left");
     for crowd in crowds.iter().filter(|crowd| !crowd.keys.is_empty()) {
         delete(target, &crowd.keys).await?;
     }

@@ -73,6 +73,25 @@ impl Target {
         Ok(client.read_line().await?.parse()?)
     }
 
+    async fn count_evictions(&self) -> Result<usize> {
+        let mut client = RawClient::open(self.addresses[0]).await?;
+        client.send(b"INFO stats\r\n").await?;
+        loop {
+            if let Some(count) = client.read_line().await?.strip_prefix("evicted_keys:") {
+                return Ok(count.parse()?);
+            }
+        }
+    }
+
+    /// Runs `work`, and also returns the percentage of the keys that were not evicted meanwhile. Their number doesn't
+    /// tell, because the checked load adds and deletes keys.
+    async fn measure_kept<T>(&self, work: impl Future<Output = T>) -> Result<(T, usize)> {
+        let (keys, before) = (self.count_keys().await?.max(1), self.count_evictions().await?);
+        let result = work.await;
+        let evicted = self.count_evictions().await?.saturating_sub(before);
+        Ok((result, 100 * keys.saturating_sub(evicted) / keys))
+    }
+
     /// Writes ballast into a full cache until it evicts, because an attack displaces ballast and deletes its own keys.
     async fn refill(&self, name: &str) -> Result<()> {
         const STEP_KEYS: usize = 8000;
@@ -251,11 +270,11 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
     let mut restarts = count_restarts(caches).await?;
     for (number, attack) in attacks.iter().enumerate() {
         target.refill(&number.to_string()).await.context("can't refill the cache")?;
-        let keys = target.count_keys().await?;
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
-        let result = run_at_low_priority(attack, target)?;
+        let (result, kept) = target.measure_kept(async { run_at_low_priority(attack, target) }).await?;
+        let result = result?;
         load.wait_for_writes(WRITES_AFTER_ATTACK).await.with_context(|| format!("after: {}", attack.name))?;
         let before = std::mem::replace(&mut restarts, count_restarts(caches).await?);
         println!(
@@ -263,7 +282,7 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
             attack.name,
             load.take_longest_downtime().0,
             peak_mebibytes(cache, attack).await?,
-            (100 * (target.count_keys().await? + 1) / (keys + 1)).min(100),
+            kept,
             load.errors() - errors,
             restarts - before
         );
