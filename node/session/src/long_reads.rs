@@ -8,12 +8,14 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     task::Waker,
 };
 
+use mizuya_cluster::Shedding;
 use mizuya_limits::Room;
+use mizuya_store::clock::Millis;
 use parking_lot::Mutex;
 
 use crate::reply_queue::ReplyQueue;
@@ -30,11 +32,18 @@ pub(crate) struct LongReads {
     /// The waiting connections, by ticket.
     line: Mutex<BTreeMap<u64, Waker>>,
     has_line: AtomicBool,
+    /// When the line has formed, or a read has last started from it, in [`Millis`].
+    advanced: AtomicU64,
 }
 
 impl LongReads {
     pub(crate) fn has_line(&self) -> bool {
         self.has_line.load(Relaxed)
+    }
+
+    /// Whether the line has not advanced for as long as a client may stall.
+    pub(crate) fn is_stuck(&self, now: Millis) -> bool {
+        self.has_line() && now >= Millis(self.advanced.load(Relaxed)) + Shedding::STALL
     }
 
     /// Whether there is memory for one more read. The replies may always take `least` bytes, because the room may be
@@ -73,7 +82,7 @@ impl LongReader {
 
     /// Returns true if the connection may start its command. Otherwise it stands in line, and `waker` is woken when it
     /// becomes the first.
-    pub(crate) fn take_turn(&mut self, room: &Room, least: usize, waker: impl FnOnce() -> Waker) -> bool {
+    pub(crate) fn take_turn(&mut self, room: &Room, least: usize, now: Millis, waker: impl FnOnce() -> Waker) -> bool {
         if !self.all.has_line() && self.all.fits(room, least) {
             return true;
         }
@@ -82,11 +91,14 @@ impl LongReader {
             let mut line = self.all.line.lock();
             let ticket = line.last_key_value().map_or(0, |(last, _)| last + 1);
             line.insert(ticket, waker());
-            self.all.has_line.store(true, Relaxed);
+            if !self.all.has_line.swap(true, Relaxed) {
+                self.all.advanced.store(now.0, Relaxed);
+            }
             ticket
         });
         let may_start = self.is_first() && self.all.fits(room, least);
         if may_start {
+            self.all.advanced.store(now.0, Relaxed);
             self.leave_line();
         }
         may_start
@@ -174,13 +186,14 @@ mod tests {
 
     #[test]
     fn without_room_readers_take_turns_in_the_order_of_their_arrival() {
-        let (all, room) = (Arc::default(), Room::default());
+        let (all, room) = (Arc::<LongReads>::default(), Room::default());
         room.set(Allowance::NONE);
         let [mut holder, mut first, mut second, mut third] = [(); 4].map(|()| LongReader::new(&all));
-        let take_turn = |reader: &mut LongReader| reader.take_turn(&room, LEAST, || Waker::noop().clone());
+        let take_turn = |reader: &mut LongReader| reader.take_turn(&room, LEAST, Millis(0), || Waker::noop().clone());
         assert!(take_turn(&mut holder));
         holder.reserve(LEAST);
         assert!(!take_turn(&mut first) && !take_turn(&mut second) && !take_turn(&mut third));
+        assert!(!all.is_stuck(Millis(999)) && all.is_stuck(Millis(1000)));
         drop(holder);
         assert!(!take_turn(&mut second) && take_turn(&mut first));
         // A connection that waits for its client instead holds nobody up.

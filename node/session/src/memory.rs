@@ -147,9 +147,9 @@ impl ClientMemory {
         self.in_flight.resize(MAX_REQUESTS * REQUEST_CHARGE, 0);
     }
 
-    /// Whether clients that stall should give up their memory, because others wait for it or soon will.
-    pub fn is_wanted(&self) -> bool {
-        self.room.is_full() || self.long_reads.has_line() || self.modest_reads.has_line()
+    /// Whether clients that stall should give up their memory, because others wait for it.
+    pub fn is_wanted(&self, now: Millis) -> bool {
+        self.room.is_full() || self.long_reads.is_stuck(now) || self.modest_reads.is_stuck(now)
     }
 
     /// Returns the bytes of unread replies at which a connection stops executing commands.
@@ -191,6 +191,8 @@ impl ClientMemory {
     /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it. `reserved`
     /// bytes are the connection's already.
     pub(crate) fn window(&self, reserved: usize) -> usize {
+        // With more, the other member would take a slow reader for one that has stalled.
+        let reserved = reserved.min(MAX_UNREAD_WHEN_FULL);
         let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed)).min(self.room.free());
         (free / 64).max(reserved).clamp(WINDOW.0, WINDOW.1)
     }

@@ -127,7 +127,10 @@ impl Port {
     /// Closes the connections that hold the most memory, and drops replies that are buffered for other nodes' clients.
     /// Returns whether a connection was closed.
     pub fn shed_clients(&self, shedding: Shedding) -> bool {
-        self.backend.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
+        // The replies for other nodes don't hold up this node's line of long reads.
+        if self.memory.room.is_full() {
+            self.backend.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
+        }
         let shed =
             self.clients.select_for_shedding(shedding, self.memory.least_for_long_reads(), self.backend.clock().now);
         for id in &shed {

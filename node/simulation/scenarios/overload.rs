@@ -87,7 +87,7 @@ fn a_busy_node_answers_quick_commands_and_refuses_old_slow_ones() {
 fn a_write_with_thousands_of_arguments_waits_like_a_slow_command() {
     let mut set = SlowSet::new(6);
     set.crowd(4);
-    let socket = set.cluster.send_lines(0, &format!("SADD {{{}}}long {}", set.key, ["x"; 2000].join(" ")));
+    let socket = set.cluster.send_lines(0, &format!("SADD {{{}}}long {}", set.key, "x ".repeat(2000).trim_end()));
     set.cluster.run_for(20);
     assert!(!set.exists("long"));
     assert_eq!(set.cluster.replies(socket, 1), [Reply::Integer(1)]);

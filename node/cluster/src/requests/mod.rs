@@ -239,7 +239,9 @@ impl<'a> RoutedCommand<'a> {
     /// Copies the arguments, except for the long one.
     fn owned_args(self) -> Vec<Bytes> {
         let Some(long) = self.long_argument else { return commands::copy_request(self.command, self.args) };
-        let own = |arg: &&[u8]| if std::ptr::eq(*arg, &**long) { long.clone() } else { Bytes::copy_from_slice(arg) };
+        let own = |arg: &&[u8]| {
+            if arg.as_ptr_range() == long.as_ptr_range() { long.clone() } else { Bytes::copy_from_slice(arg) }
+        };
         self.args.iter().map(own).collect()
     }
 

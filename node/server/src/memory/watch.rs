@@ -128,7 +128,7 @@ impl Watch {
         let shedding = if self.headroom.is_at_limit(charged) {
             Some(Shedding::Any)
         } else {
-            self.clients.is_wanted().then_some(Shedding::Stalled)
+            self.clients.is_wanted(now).then_some(Shedding::Stalled)
         };
         if shedding.is_some_and(shed_clients) && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(

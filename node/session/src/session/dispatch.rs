@@ -196,8 +196,8 @@ impl Session {
             reader.move_to(reads);
         }
         let least = port.memory.least_for_long_reads();
-        let may_start =
-            reader.held() < port.memory.max_unread() && reader.take_turn(room, least, || port.backend.waker(client.id));
+        let may_start = reader.held() < port.memory.max_unread()
+            && reader.take_turn(room, least, port.backend.clock().now, || port.backend.waker(client.id));
         if may_start {
             reader.reserve(values.min(MAX_KEYS_AT_ONCE) * MIN_SHARED_VALUE);
         }
