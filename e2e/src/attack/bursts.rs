@@ -2,7 +2,7 @@
 //! must keep 99 % of its keys.
 
 use super::client::{RawClient, bulk, command};
-use super::kinds::{delete, store};
+use super::keys::{delete, store};
 use super::{MIB, Target, repeat};
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;

@@ -3,6 +3,7 @@
 use super::bursts::{self, Work};
 use super::client::{RawClient, bulk, command};
 use super::collections::{self, Collection, ScriptKeys};
+use super::keys::{delete, store};
 use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, pubsub, repeat, require_served_unless_shed};
 use crate::load::connection::{Connection, Reply};
 use anyhow::{Result, bail, ensure};
@@ -346,16 +347,6 @@ pub(super) const ALL: &[Attack] = &[
     Attack { name: "burst: a random mix", outcome: KEYS_KEPT, run: |target| bursts::run_random(target).boxed_local() },
 ];
 
-/// Stores `count` values of `size` bytes, spread over the partitions, and returns their keys.
-pub(super) async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result<Vec<String>> {
-    let keys: Vec<String> = (0..count).map(|number| format!("{name}:{number}")).collect();
-    let mut client = RawClient::open(target.addresses[0]).await?;
-    for key in &keys {
-        client.expect(&command(&[b"SET", key.as_bytes(), &vec![b'x'; size]]), "+OK\r\n").await?;
-    }
-    Ok(keys)
-}
-
 /// Writes small values and then `bytes` of 1 KiB values, so that the cache evicts. Evicting a small value frees little,
 /// because other values keep its page in use.
 pub(super) async fn fill(target: &Target, bytes: usize) -> Result<()> {
@@ -388,13 +379,6 @@ async fn write_all(mut client: RawClient, name: &str, keys: Range<usize>, size: 
         client.expect(&writes.collect::<Vec<_>>(), &"+OK\r\n".repeat(BATCH_SIZE)).await?;
     }
     Ok(())
-}
-
-/// Deletes keys, all of which must exist.
-pub(super) async fn delete(target: &Target, keys: &[String]) -> Result<()> {
-    let mut args: Vec<&[u8]> = vec![b"DEL"];
-    args.extend(keys.iter().map(String::as_bytes));
-    RawClient::open(target.addresses[0]).await?.expect(&command(&args), &format!(":{}\r\n", keys.len())).await
 }
 
 async fn pipelined_reads(target: &Target, replies: Replies) -> Result<()> {

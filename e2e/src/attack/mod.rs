@@ -7,6 +7,7 @@
 mod bursts;
 mod client;
 mod collections;
+mod keys;
 mod kinds;
 mod pubsub;
 

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::reply_queue::ReplyQueue;
 
-/// Reads of up to so many values have [`LongReads`] of their own, so that they never wait for slow readers of megabytes.
+/// Reads of up to so many values have [`LongReads`] of their own, so that they never wait for far longer ones.
 pub(crate) const MODEST_VALUES: usize = 128;
 
 /// The long reads of all connections.

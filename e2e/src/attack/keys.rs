@@ -1,0 +1,22 @@
+//! Stores the keys that an attack needs, and deletes them afterwards.
+
+use super::Target;
+use super::client::{RawClient, command};
+use anyhow::Result;
+
+/// Stores `count` values of `size` bytes, spread over the partitions, and returns their keys.
+pub(super) async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result<Vec<String>> {
+    let keys: Vec<String> = (0..count).map(|number| format!("{name}:{number}")).collect();
+    let mut client = RawClient::open(target.addresses[0]).await?;
+    for key in &keys {
+        client.expect(&command(&[b"SET", key.as_bytes(), &vec![b'x'; size]]), "+OK\r\n").await?;
+    }
+    Ok(keys)
+}
+
+/// Deletes keys, all of which must exist.
+pub(super) async fn delete(target: &Target, keys: &[String]) -> Result<()> {
+    let mut args: Vec<&[u8]> = vec![b"DEL"];
+    args.extend(keys.iter().map(String::as_bytes));
+    RawClient::open(target.addresses[0]).await?.expect(&command(&args), &format!(":{}\r\n", keys.len())).await
+}
