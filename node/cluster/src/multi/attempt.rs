@@ -69,15 +69,17 @@ pub(super) enum Failure {
     NotNow,
     /// The next attempt reserves this many bytes before it locks (rule X5, no waiting with locks).
     NeedsMemory(usize),
+    /// The next attempt waits for other slow tasks before it locks (rule M6, slow lane).
+    NeedsSlot,
     TooLarge(Limit),
     /// The command is not retried and gets this reply.
     Final(Reply),
 }
 
 /// A partition that has executed commands of the attempt.
-pub(super) struct Participant {
+struct Participant {
     /// The time at which half of the lease has elapsed (rule X8, leases).
-    pub(super) is_stale_at: Millis,
+    is_stale_at: Millis,
     /// The primary's epoch, if the attempt has written there.
     needs_commit: Option<PartitionEpoch>,
 }
@@ -93,7 +95,7 @@ pub(super) struct Read {
 
 pub(super) struct Attempt {
     pub(super) id: AttemptId,
-    pub(super) participants: BTreeMap<Partition, Participant>,
+    participants: BTreeMap<Partition, Participant>,
     pub(super) failure: Option<Failure>,
     /// Total size of all requests and replies.
     pub(super) bytes: usize,
@@ -101,6 +103,8 @@ pub(super) struct Attempt {
     pub(super) sources: BTreeSet<Partition>,
     /// The reads of its scripts that another attempt could prefetch.
     pub(super) reads: Vec<Read>,
+    /// The attempt has only read, and had all its locks after the last read. It no longer needs them (rule X8, leases).
+    is_snapshot: bool,
     keys: KeySet,
     max_keys: usize,
     round_trips: usize,
@@ -119,6 +123,7 @@ impl Attempt {
             bytes: 0,
             sources: BTreeSet::new(),
             reads: Vec::new(),
+            is_snapshot: false,
             keys: KeySet::default(),
             max_keys,
             round_trips: 0,
@@ -144,7 +149,8 @@ impl Attempt {
         debug_assert!(keys <= self.max_keys, "rule X10: {id:?} commits with {keys} keys");
         debug_assert!(bytes <= MAX_PROCESSED_BYTES, "rule X10: {id:?} commits with {bytes} bytes");
         for (partition, participant) in &self.participants {
-            debug_assert!(now < participant.is_stale_at, "rule X8: {id:?} commits with a stale lease in {partition:?}");
+            let is_valid = self.is_snapshot || now < participant.is_stale_at;
+            debug_assert!(is_valid, "rule X8: {id:?} commits with a stale lease in {partition:?}");
             debug_assert!(locked.contains(&(*partition, id)), "rule X4: {id:?} forgets its locks in {partition:?}");
         }
     }
@@ -219,6 +225,20 @@ impl Attempt {
         };
         self.fail(failure);
         Declined::Aborted.reply()
+    }
+
+    /// Call this when all `Run`s of a round are answered.
+    pub(super) fn end_round(&mut self, now: Millis) {
+        let is_fresh =
+            |participant: &Participant| now < participant.is_stale_at || mutant!("late_reads_are_a_snapshot");
+        self.is_snapshot = self.participants.values().all(|it| it.needs_commit.is_none() && is_fresh(it));
+    }
+
+    /// Returns the partitions whose locks the attempt needs, and in which half of its lease has elapsed.
+    pub(super) fn stale_partitions(&self, now: Millis) -> Vec<Partition> {
+        let is_stale =
+            |it: &Participant| !self.is_snapshot && now >= it.is_stale_at && !mutant!("owner_ignores_leases");
+        self.participants.iter().filter(|(_, it)| is_stale(it)).map(|(partition, _)| *partition).collect()
     }
 
     fn check_limits(&mut self) {

@@ -1,6 +1,6 @@
 //! The commands that run as a task, apart from `EXEC`.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -23,7 +23,10 @@ use super::{
     router::{CommandResult, Part, Router},
     script,
 };
-use crate::task_resources::known_scripts::{KnownScript, Locality};
+use crate::{
+    slow_lane,
+    task_resources::known_scripts::{KnownScript, Locality},
+};
 
 /// Runs a command such as `RENAME`, `SUNIONSTORE` or `MSETNX` whose keys are in several partitions.
 pub(super) async fn cross_slot(
@@ -97,7 +100,14 @@ pub(super) async fn eval(
             _ => return reply.into_result().inspect(|_| known.record_run(Locality::OnePartition)),
         }
     }
-    isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await
+    if known.is_slow.load(Ordering::Relaxed) {
+        router.begin_slow_work().await?;
+    }
+    let reply = isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await;
+    if router.script_work > 0 {
+        known.is_slow.store(router.script_work > slow_lane::MAX_WORK, Ordering::Relaxed);
+    }
+    reply
 }
 
 /// `SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP`

@@ -42,6 +42,8 @@ use crate::{replica::MAX_LOG_BYTES, task_resources::MAX_ATOMIC_SCRIPT_TIME};
 pub(super) const COPIES: usize = 4;
 /// Values up to this size are combined on the client's thread.
 const SMALL_BYTES: usize = 16 << 10;
+/// Combining more takes milliseconds (rule M6, slow lane).
+const SLOW_BYTES: usize = 128 << 10;
 /// Estimated CPU time in nanoseconds to unpack and combine an element, and to store it in the destination.
 const COMBINE_WORK: usize = 500;
 const STORE_WORK: usize = 1500;
@@ -336,6 +338,10 @@ impl Steps<'_> {
         let is_slow = |elements: usize| elements * work > MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize;
         if self.router.attempt.is_some() && is_slow(bytes) && is_slow(self.measure(keys, b"elements").await?) {
             self.router.exceed(Limit::Time)?;
+        }
+        // A script or transaction may have memory already, which it must not give up.
+        if bytes > SLOW_BYTES && work > 0 && self.router.command.id == self.command.id {
+            self.router.begin_slow_work().await?;
         }
         self.router.reserve(bytes * COPIES).await?;
         if bytes > TURN_BYTES && self.router.attempt.is_none() && !mutant!("large_values_take_no_turn") {

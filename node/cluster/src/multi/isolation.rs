@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     membership::member::MemberId,
-    replica::MAX_QUEUE_WAIT,
+    replica::{MAX_QUEUE_WAIT, errors::too_busy},
     task_resources::{
         attempts::CommitOutcome,
         report::{Ending, Kind},
@@ -172,8 +172,12 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
                 router.sleep_until(now + RETRY_PAUSE).await;
                 None
             }
-            Err(Failure::NeedsMemory(bytes)) => {
-                if let Err(error) = router.reserve(2 * bytes).await {
+            Err(lack @ (Failure::NeedsMemory(_) | Failure::NeedsSlot)) => {
+                let waited = match lack {
+                    Failure::NeedsMemory(bytes) => router.reserve(2 * bytes).await,
+                    _ => router.begin_slow_work().await,
+                };
+                if let Err(error) = waited {
                     return Ok(error);
                 }
                 deadline = deadline + Duration::from_millis(router.clock().now.since(now));
@@ -181,17 +185,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
             }
         };
         if router.clock().now >= deadline {
-            task_resources.report.count(body.kind(), Ending::TimedOut);
-            if let Some(partition) = contended {
-                task_resources.report.lock_contention(&body.name(), partition, now);
-            }
-            let timeout = "timed out after 2 s waiting for locks or for a primary; try again";
-            return Ok(router
-                .mailbox
-                .lock()
-                .quorum_error
-                .clone()
-                .unwrap_or_else(|| Reply::not_executed(Obstacle::Unavailable, timeout)));
+            return Ok(time_out(router, body, contended));
         }
     }
 }
@@ -243,11 +237,21 @@ async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Fa
     }
 }
 
-/// Returns the partitions in which half of the attempt's lease has elapsed.
 fn stale_partitions(router: &Router) -> Vec<Partition> {
-    let now = router.clock().now;
-    let participants = router.attempt.iter().flat_map(|attempt| &attempt.participants);
-    let stale =
-        participants.filter(|(_, participant)| now >= participant.is_stale_at && !mutant!("owner_ignores_leases"));
-    stale.map(|(partition, _)| *partition).collect()
+    router.attempt.as_ref().map_or_else(Vec::new, |attempt| attempt.stale_partitions(router.clock().now))
+}
+
+/// Counts a command that has found no time to hold all its locks, and returns its error.
+fn time_out(router: &Router, body: Body<'_>, contended: Option<Partition>) -> Reply {
+    let report = &router.task_resources.report;
+    let mailbox = router.mailbox.lock();
+    report.count(body.kind(), Ending::TimedOut);
+    if let Some(partition) = contended {
+        report.lock_contention(&body.name(), partition, mailbox.clock.now);
+    } else if mailbox.is_slow && mailbox.quorum_error.is_none() {
+        report.overloaded(&router.command.name.to_uppercase(), mailbox.clock.now);
+        return too_busy();
+    }
+    let timeout = "timed out after 2 s waiting for locks or for a primary; try again";
+    mailbox.quorum_error.clone().unwrap_or_else(|| Reply::not_executed(Obstacle::Unavailable, timeout))
 }

@@ -69,6 +69,9 @@ async fn run(
         {
             return error;
         }
+        if let Err(error) = router.check_client() {
+            return error;
+        }
         if scan.pauses() {
             router.pause().await;
         }

@@ -111,6 +111,12 @@ pub(super) struct Mailbox {
     pub(super) has_written: bool,
     /// The connection is closing, so the task should stop waiting for other clients.
     pub(super) is_interrupted: bool,
+    /// The task runs for long, or waits behind others that do.
+    pub(super) is_slow: bool,
+    /// The time of the first poll.
+    pub(super) began: Option<Millis>,
+    /// When the client has closed its connection.
+    pub(super) closed: Option<Millis>,
     /// See [`Task::reply_bytes`](super::Task::reply_bytes).
     pub(super) reply_bytes: usize,
     first_part: u32,

@@ -19,6 +19,7 @@
 //! | [`commands`], [`transaction`] | choose between one partition, isolation, and neither |
 //! | [`task`] | polls a command's future, and submits its requests |
 
+mod admission;
 mod attempt;
 mod commands;
 mod cross_slot;

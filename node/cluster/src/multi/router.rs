@@ -1,25 +1,26 @@
-//! The operations available to a multi-step command: send requests to partitions, reserve memory, wait, and emit output
-//! to the connection.
+//! The operations available to a multi-step command: send requests to partitions, wait, and emit output to the
+//! connection.
 //!
 //! During an [`Attempt`], [`Router::scatter`] sends commands as `Run`s, which lock their keys. So a command's
 //! implementation is the same with and without isolation.
 
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
+use async_lock::SemaphoreGuardArc;
 use bytes::{Bytes, BytesMut};
 use mizuya_limits::Reservation;
-use mizuya_settings::{Isolation, memory::TASKS};
+use mizuya_settings::Isolation;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
         Access, Args, Database, borrow_args,
-        command_table::{self, Command, FEW_ARGS},
+        command_table::{self, Command},
         copy_args, partition,
         readable_keys::ReadableKeys,
         request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
         scratch::Scratch,
     },
-    entries::{MIN_SHARED_VALUE, mix},
+    entries::mix,
     partition::Partition,
     resp::{Declined, Obstacle, Reply, count_replies},
     rules::Rules,
@@ -27,6 +28,7 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use super::{
+    admission::Stage,
     attempt::{Attempt, Failure, Limit, Read},
     mailbox::{Mailbox, Outgoing, Output, Slot, TaskProgress, WAKE_UP},
 };
@@ -36,13 +38,10 @@ use crate::{
     task_resources::{
         TaskResources,
         attempts::{Commit, CommitOutcome},
-        memory::MemoryWait,
         stepwise::StepwiseOperation,
     },
 };
 
-/// Poll interval of a task that waits for memory held by other tasks.
-const MEMORY_POLL: Duration = Duration::from_millis(5);
 /// How long a client waits for a commit. The commit continues afterwards.
 const MAX_COMMIT_WAIT: Duration = Duration::from_secs(6);
 /// The replies of one round are limited to twice the maximum value size, plus this many bytes.
@@ -74,6 +73,8 @@ pub(super) struct Part {
 }
 
 pub(super) struct Router {
+    /// The client's command.
+    pub(super) command: &'static Command,
     pub(super) task_resources: Arc<TaskResources>,
     pub(super) mailbox: Arc<Mutex<Mailbox>>,
     pub(super) attempt: Option<Attempt>,
@@ -89,17 +90,22 @@ pub(super) struct Router {
     pub(super) rules: Arc<Rules>,
     pub(super) permissions: Option<Bytes>,
     pub(super) memory: Reservation,
+    /// Held by a slow task.
+    pub(super) slot: Option<SemaphoreGuardArc>,
+    /// Estimated nanoseconds that the last script has computed.
+    pub(super) script_work: usize,
     stepwise: Option<StepwiseOperation>,
     id: RequestId,
     random: u64,
 }
 
 impl Router {
-    pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
+    pub(super) fn new(context: TaskContext, command: &'static Command, mailbox: Arc<Mutex<Mailbox>>) -> Self {
         let TaskContext { task_resources, rules, random, permissions, isolation, has_keyspace_events, id, .. } =
             context;
         let memory = task_resources.memory.pool.empty();
         Self {
+            command,
             task_resources,
             mailbox,
             attempt: None,
@@ -111,6 +117,8 @@ impl Router {
             rules,
             permissions,
             memory,
+            slot: None,
+            script_work: 0,
             stepwise: None,
             id,
             random,
@@ -237,9 +245,13 @@ impl Router {
             self.may_lock(*partition);
         }
         let replies = self.exchange(calls).await;
+        let now = self.clock().now;
         let Some(attempt) = &mut self.attempt else { return Vec::new() };
         let answered = partitions.into_iter().zip(keys).zip(replies);
-        answered.map(|((partition, keys), reply)| attempt.on_reply(partition, keys, sent, reply)).collect()
+        let replies =
+            answered.map(|((partition, keys), reply)| attempt.on_reply(partition, keys, sent, reply)).collect();
+        attempt.end_round(now);
+        replies
     }
 
     /// Decides to commit the attempt, and waits for the outcome (rule X4, commits).
@@ -352,7 +364,7 @@ impl Router {
             poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
             let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);
             bytes += self.attempt.as_ref().map_or(0, |attempt| attempt.bytes);
-            if self.reserve(bytes).await.is_err() {
+            if self.reserve_at(Stage::Begun, bytes).await.is_err() {
                 self.drop_replies_beyond(0, &accesses);
             }
             if !self.fetch_remote_replies() {
@@ -401,35 +413,7 @@ impl Router {
         *pending > 0
     }
 
-    // ---- memory and time
-
-    /// Waits until the task may hold this many bytes in total. An attempt fails instead of waiting (rule X5, no waiting
-    /// with locks).
-    pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
-        let mut wait = None;
-        while !self.task_resources.memory.try_grow(&mut self.memory, bytes, self.task_resources.limit(TASKS)) {
-            if self.attempt.is_some() {
-                self.fail(Failure::NeedsMemory(bytes));
-                return Err(ABORTED);
-            }
-            let now = self.clock().now;
-            if wait.get_or_insert_with(|| MemoryWait::new(now)).has_timed_out(&self.task_resources.memory.pool, now) {
-                return Err(Reply::not_executed(
-                    Obstacle::Overloaded,
-                    "timed out waiting for memory that other commands use for large values; \
-                     try again later",
-                ));
-            }
-            self.sleep_until(now + MEMORY_POLL).await;
-        }
-        Ok(())
-    }
-
-    /// Reserves in advance what the replies to reads with so many arguments may copy (rule M5, memory of tasks).
-    pub(super) async fn reserve_for_reads(&mut self, args: usize, copies: usize) -> Result<(), Reply> {
-        let is_long = args > FEW_ARGS && !mutant!("reads_are_not_reserved");
-        self.reserve(if is_long { args * MIN_SHARED_VALUE * copies } else { 0 }).await
-    }
+    // ---- time
 
     pub(super) async fn sleep_until(&self, time: Millis) {
         debug_assert!(self.mailbox.lock().locked.is_empty(), "rule X5: task {:?} sleeps with locks", self.id);
@@ -480,6 +464,7 @@ impl Router {
     /// is accounted to the connection.
     pub(super) async fn emit(&mut self, output: Output) {
         self.memory.shrink(0);
+        self.slot = None;
         self.suspend(TaskProgress::Emit(output)).await;
     }
 

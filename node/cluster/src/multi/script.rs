@@ -14,7 +14,7 @@ use mizuya_store::{
         route,
         script::{Arguments, Calls, access_of, allows_oom, declared_access, no_script},
     },
-    resp::{Declined, Obstacle, Reply},
+    resp::{Declined, Reply},
 };
 
 use super::{
@@ -27,6 +27,8 @@ use super::{
 use crate::{
     effects::MAX_WORK_AT_ONCE,
     partitions::pinned::has_found_nothing,
+    replica::errors::too_busy,
+    slow_lane,
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
@@ -105,11 +107,14 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     let (slots, max_wait, max_time) = if is_isolated {
         (&scripts.isolated, MAX_SLOT_WAIT, MAX_ATOMIC_SCRIPT_TIME)
     } else {
+        // It may wait for other nodes for a minute.
+        router.slot = None;
         (&scripts.unisolated, MAX_TOTAL_TIME, MAX_TIME)
     };
     let Some(_slot) = router.until(started + max_wait, slots.acquire_arc()).await else {
+        router.mailbox.lock().is_slow = true;
         router.fail(Failure::NotNow);
-        return Err(Reply::not_executed(Obstacle::Overloaded, "too many long-running scripts; try again later"));
+        return Err(too_busy());
     };
     let slow = (!is_isolated).then(|| scripts.add_slow());
     let mut calls =
@@ -126,6 +131,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         let before = lua.work();
         let progress = lua.resume(input);
         router.mailbox.lock().work += lua.work().saturating_sub(before);
+        router.script_work = lua.work();
         let command = match progress {
             ScriptProgress::Ended(ran) => {
                 if ran.result.is_err() && ran.work >= MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
@@ -140,6 +146,9 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
             ScriptProgress::Paused => None,
             ScriptProgress::Command(args, reply_use) => Some((args, reply_use)),
         };
+        if is_isolated && router.script_work > slow_lane::MAX_WORK {
+            router.begin_slow_work().await?;
+        }
         router.reserve(lua.memory()).await?;
         if router.clock().now >= deadline {
             return Err(Reply::error(

@@ -8,8 +8,9 @@ use std::{
 
 use mizuya_settings::Isolation;
 use mizuya_store::{
+    clock::Millis,
     commands::{
-        Args, Route, borrow_args,
+        Access, Args, Route, borrow_args,
         command_table::{Command, CommandId},
         copy_args,
         olric::lock_timeout,
@@ -47,6 +48,7 @@ const ARG_WORK: usize = 300;
 /// done, or else to [`RequestsApi::abandon`](crate::api::RequestsApi::abandon).
 pub struct Task {
     future: Pin<Box<dyn Future<Output = Option<Reply>> + Send>>,
+    command: &'static Command,
     mailbox: Arc<Mutex<Mailbox>>,
     waker: Waker,
     id: RequestId,
@@ -75,8 +77,9 @@ impl Wake for WakeByReply {
 impl Task {
     fn new<F, R: Into<Option<Reply>>>(
         context: TaskContext,
+        command: &'static Command,
         request_bytes: usize,
-        command: impl FnOnce(Router) -> F + Send + 'static,
+        run: impl FnOnce(Router) -> F + Send + 'static,
     ) -> Self
     where
         F: Future<Output = Result<R, Reply>> + Send + 'static,
@@ -84,10 +87,11 @@ impl Task {
         let TaskContext { id, options, random, .. } = context;
         let waker = Arc::new(WakeByReply(context.task_resources.clone(), RequestId { part: WAKE_UP, ..id })).into();
         let mailbox = Arc::new(Mutex::new(Mailbox::default()));
-        let router = Router::new(context, mailbox.clone());
-        let future = Box::pin(async move { command(router).await.map_or_else(Some, Into::into) });
+        let router = Router::new(context, command, mailbox.clone());
+        let future = Box::pin(async move { run(router).await.map_or_else(Some, Into::into) });
         Self {
             future,
+            command,
             mailbox,
             waker,
             id,
@@ -107,14 +111,16 @@ impl Task {
         let route = match route {
             Route::Split(split) if command.id != CommandId::Watch => {
                 let scatter = Scatter::split(split, database);
-                return Self::new(context, bytes, async move |mut router| Ok(scatter.execute(&mut router).await));
+                return Self::new(context, command, bytes, async move |mut router| {
+                    Ok(scatter.execute(&mut router).await)
+                });
             }
             route => route,
         };
         let owned = copy_args(args);
         if let Some(timeout) = lock_timeout(args).filter(|_| command.id == CommandId::DmLock) {
             let acquire = async move |mut router| olric_lock::acquire(&mut router, &borrow_args(&owned), timeout).await;
-            return Self { is_interruptible: true, ..Self::new(context, bytes, acquire) };
+            return Self { is_interruptible: true, ..Self::new(context, command, bytes, acquire) };
         }
         match route {
             Route::Script => {
@@ -126,18 +132,21 @@ impl Task {
                 let eval = async move |mut router| {
                     commands::eval(&mut router, database, command, &borrow_args(&owned), known).await
                 };
-                Self { pipelined_to, is_script: true, ..Self::new(context, bytes, eval) }
+                Self { pipelined_to, is_script: true, ..Self::new(context, command, bytes, eval) }
             }
-            Route::Connection => Self::new(context, bytes, async move |mut router| {
+            Route::Connection => Self::new(context, command, bytes, async move |mut router| {
                 commands::control_scripts(&mut router, &borrow_args(&owned)).await
             }),
-            Route::CrossSlot(kind) => Self::new(context, bytes, async move |mut router| {
+            Route::CrossSlot(kind) => Self::new(context, command, bytes, async move |mut router| {
                 commands::cross_slot(&mut router, database, command, kind, &owned).await
             }),
-            _ if command.id == CommandId::Watch => Self::new(context, bytes, async move |mut router| {
+            _ if command.id == CommandId::Watch => Self::new(context, command, bytes, async move |mut router| {
                 commands::watch(&mut router, database, command, &owned).await
             }),
-            _ => Self::new(context, bytes, async move |mut router| {
+            _ => Self::new(context, command, bytes, async move |mut router| {
+                if command.id == CommandId::Keys {
+                    router.begin_slow_work().await?;
+                }
                 keys::execute(&mut router, database, command, &owned).await
             }),
         }
@@ -147,7 +156,7 @@ impl Task {
     pub fn isolated(context: TaskContext, command: &'static Command, args: &Args<'_>) -> Self {
         let database = context.options.database;
         let owned = (command.keys_in(args).count() <= MAX_ATOMIC_ARGS).then(|| copy_args(args));
-        Self::new(context, size_of_args(args), async move |mut router| {
+        Self::new(context, command, size_of_args(args), async move |mut router| {
             commands::several_keys(&mut router, database, command, owned.as_deref()).await
         })
     }
@@ -160,7 +169,7 @@ impl Task {
             queue.partition_of_short_writes(context.task_resources.partitions).filter(|_| watched.is_empty());
         let pipeline = if pipelined_to.is_some() { Pipeline::Continues } else { Pipeline::Waits };
         let exec = async move |mut router| transaction::exec(&mut router, database, queue, watched, pipeline).await;
-        Self { pipelined_to, ..Self::new(context, bytes, exec) }
+        Self { pipelined_to, ..Self::new(context, CommandId::Exec.row(), bytes, exec) }
     }
 
     /// Returns the field `request` that all of the task's [`RequestId`]s share.
@@ -178,6 +187,23 @@ impl Task {
         self.mailbox.lock().is_interrupted = true;
     }
 
+    /// Whether the task may end sooner if its client closes the connection.
+    pub fn depends_on_client(&self) -> bool {
+        self.is_interruptible || self.mailbox.lock().is_slow
+    }
+
+    /// Lets a slow task end if its client has waited in vain until this time, and it has had no effect.
+    pub fn record_close(&self, closed: Millis) {
+        self.mailbox.lock().closed.get_or_insert(closed);
+    }
+
+    /// Lets a slow read end, because nobody can receive its reply.
+    pub fn discard_reply(&self) {
+        if self.command.access == Access::Read && !self.is_script {
+            self.mailbox.lock().closed = Some(Millis(u64::MAX));
+        }
+    }
+
     /// Stores the reply to one of the task's requests. The task continues only when it is advanced again.
     pub fn receive(&mut self, part: u32, reply: Reply) {
         if part != WAKE_UP {
@@ -192,6 +218,7 @@ impl Task {
     pub(crate) fn advance(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> TaskProgress {
         let mut mailbox = self.mailbox.lock();
         mailbox.clock = cx.clock;
+        mailbox.began.get_or_insert(cx.now());
         mailbox.member = cx.shared.view.routing().me;
         mailbox.quorum_error = quorum_error(cx);
         drop(mailbox);

@@ -39,6 +39,8 @@ pub(crate) struct KnownScript {
     pub(crate) names_publish: bool,
     ran_in_one_partition: AtomicBool,
     needed_other_partitions: AtomicBool,
+    /// Its last run in several partitions has computed for long (rule M6, slow lane).
+    pub(crate) is_slow: AtomicBool,
 }
 
 impl KnownScript {
@@ -103,6 +105,7 @@ impl KnownScripts {
                 source,
                 ran_in_one_partition: false.into(),
                 needed_other_partitions: false.into(),
+                is_slow: false.into(),
             })
         };
         by_sha.entry(sha.clone()).or_insert_with(new).clone()

@@ -6,6 +6,7 @@ pub(crate) mod known_scripts;
 pub(crate) mod memory;
 pub mod report;
 pub(crate) mod running_scripts;
+mod slow_tasks;
 pub(crate) mod stepwise;
 
 use std::{
@@ -35,6 +36,7 @@ use self::{
     memory::TaskMemory,
     report::Report,
     running_scripts::RunningScripts,
+    slow_tasks::SlowTasks,
     stepwise::StepwiseOperations,
 };
 use crate::{config::Config, membership::member::MemberId, protocol::origin::RequestId};
@@ -66,6 +68,7 @@ pub struct TaskResources {
     pub(crate) known_scripts: KnownScripts,
     pub(crate) stored_scripts: StoredScripts,
     pub(crate) running_scripts: RunningScripts,
+    pub(crate) slow_tasks: SlowTasks,
     pub(crate) stepwise: StepwiseOperations,
     pub(crate) memory: TaskMemory,
     pub(crate) attempts: OpenAttempts,
@@ -141,6 +144,11 @@ impl TaskResources {
     /// permissions may run no commands, and `TIME` is based on the caller's clock.
     pub fn set_script_host(&self, host: ScriptHost) {
         self.host.get_or_init(|| host);
+    }
+
+    /// Lets more slow tasks run at once on a node with several threads. Call this only once.
+    pub fn set_threads(&self, threads: usize) {
+        self.slow_tasks.slots.add_permits(threads.saturating_sub(1));
     }
 
     pub(crate) fn authorize(&self) -> Option<Authorize> {

@@ -140,11 +140,11 @@ impl Report {
         self.add_problem(Reason::LockContention, command, message, now);
     }
 
-    /// Reports that `command` has timed out in the slow lane (rule M6, slow lane).
+    /// Reports that `command` has waited too long behind slow commands (rule M6, slow lane).
     pub(crate) fn overloaded(&self, command: &str, now: Millis) {
         let message = format!(
-            "{command} was refused with OVERLOADED, because it waited 2 s behind slow commands; send fewer of those \
-             that SLOWLOG GET lists, or give the node more CPU"
+            "{command} was refused with OVERLOADED, because it waited for seconds behind slow commands; send fewer \
+             of those that SLOWLOG GET lists, or give the node more CPU"
         );
         self.add_problem(Reason::Overloaded, command, message, now);
     }

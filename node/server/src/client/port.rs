@@ -85,6 +85,7 @@ impl ClientPort {
     ) -> Self {
         let script_host = ScriptHost { authorize: authorize_script, read_time: unix_micros };
         engine.node().task_resources().set_script_host(script_host);
+        engine.node().task_resources().set_threads(threads.handles().count());
         let control_pulse = start_pulse(threads.control());
         let context = PortContext {
             port: Arc::new(Port::new(Arc::clone(&**engine), gate.access.clone(), control_pulse)),

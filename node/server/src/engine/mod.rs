@@ -49,6 +49,9 @@ use self::{
 };
 use crate::{injected_faults::panic_if_injected, panics::Poison};
 
+/// After slow commands, a thread rests from them for this fraction of their time.
+const SLOW_LANE_REST: u32 = 16;
+
 /// A node whose last tick is older than this is unhealthy.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(5);
 
@@ -158,7 +161,13 @@ impl Engine {
     pub(crate) async fn serve_slow_lane(self: Arc<Self>) {
         let has_work = self.host.slow_lane.register();
         loop {
+            let began = Instant::now();
             self.call(|node, clock, random, effects| node.requests().serve_slow_lane(clock, random, effects));
+            // In this time, a quick command can make its round trips to other members. A timer takes a millisecond.
+            let rest = began.elapsed() / SLOW_LANE_REST;
+            if rest >= Duration::from_millis(1) {
+                tokio::time::sleep(rest).await;
+            }
             has_work.notified().await;
             // A connection needs one turn to read a command or take a reply, and another to write.
             yield_now().await;

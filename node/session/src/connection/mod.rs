@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use mizuya_cluster::LATE_AFTER;
+use mizuya_cluster::{LATE_AFTER, multi::Task};
 use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, mutant, resp::OutputBuffer};
 
 use self::{draining::Draining, late_input::Received, state::State};
@@ -56,8 +56,6 @@ const FIRST_IN_LINE: Duration = Duration::from_millis(1);
 const HOLD: Duration = Duration::from_millis(10);
 /// Late input is read ahead up to this size, which exceeds the largest send buffer that Linux gives a client.
 const MAX_READ_AHEAD: usize = 8 << 20;
-
-const GIVEN_UP: &str = "the client has closed its connection while a long read waited for memory";
 
 /// The action that the owner of a connection takes before it polls again.
 #[derive(Debug, PartialEq, Eq)]
@@ -150,10 +148,7 @@ impl Connection {
             return Step::Continue;
         }
         self.next_wait(socket).unwrap_or_else(|reason| {
-            // The writes that the client has sent before it closed are still executed (rule C9, closed sockets).
-            if reason != GIVEN_UP {
-                self.session.outbox.close(CloseState::Broken);
-            }
+            self.session.outbox.close(CloseState::Broken);
             Step::Fail(reason)
         })
     }
@@ -357,7 +352,7 @@ impl Connection {
         }
         let is_open = matches!(self.state, State::Open { .. });
         if (!is_open || self.has_input_ended)
-            && let Some(task) = self.session.waits.interruptible_task()
+            && let Some(task) = self.session.waits.blocking_task().filter(|task| task.is_interruptible)
         {
             task.interrupt();
         }
@@ -368,7 +363,11 @@ impl Connection {
         let is_held_back = wait.is_throttled || wait.read == 0 && wanted > 0;
         let delayed_until = self.session.outbox.delayed_until().filter(|_| is_open);
         if is_held_back || self.session.outbox.long_reader.is_some() {
-            self.wait_for_memory(&mut wait, is_held_back, socket)?;
+            if self.has_left_line(socket) {
+                // The writes that the client has sent before it closed are still executed (rule C9, closed sockets).
+                return Ok(Step::Fail("the client has closed its connection while a long read waited for memory"));
+            }
+            self.wait_for_memory(&mut wait, is_held_back, socket);
         }
         if is_held_back || delayed_until.is_some() {
             self.reset_stall_timer();
@@ -398,24 +397,26 @@ impl Connection {
         Ok(Step::Wait(wait))
     }
 
-    /// Keeps a connection that waits for memory from being shed as stalled. Fails if its client has given up.
+    /// Whether the client has given up a long read that waits for memory.
     #[cold]
-    fn wait_for_memory(&self, wait: &mut Wait, is_held_back: bool, socket: &impl Socket) -> Result<(), &'static str> {
+    fn has_left_line(&self, socket: &impl Socket) -> bool {
+        self.session.outbox.long_reader.as_ref().is_some_and(|reader| reader.is_waiting())
+            && !self.session.outbox.discards
+            && socket.is_closed_by_client()
+            && socket.ages().is_none_or(|ages| ages.data >= LATE_AFTER)
+    }
+
+    /// Keeps a connection that waits for memory from being shed as stalled.
+    #[cold]
+    fn wait_for_memory(&self, wait: &mut Wait, is_held_back: bool, socket: &impl Socket) {
         let in_line = self.session.outbox.long_reader.as_ref().filter(|reader| reader.is_waiting());
-        if let Some(reader) = in_line {
-            let has_waited = || socket.ages().is_none_or(|ages| ages.data >= LATE_AFTER);
-            if !self.session.outbox.discards && socket.is_closed_by_client() && has_waited() {
-                return Err(GIVEN_UP);
-            }
-            if reader.is_first() {
-                wait.shorten(FIRST_IN_LINE);
-            }
+        if in_line.is_some_and(|reader| reader.is_first()) {
+            wait.shorten(FIRST_IN_LINE);
         }
         let has_sent_enough = || socket.unread_bytes() >= self.missing_bytes().min(SMALL_COMMAND);
         if !self.session.outbox.has_output() && (in_line.is_some() || is_held_back && has_sent_enough()) {
             self.session.client.record_progress(|| self.now());
         }
-        Ok(())
     }
 
     /// Returns whether a drain has passed its deadline. Keeps a client that doesn't read from delaying the shutdown
@@ -451,7 +452,7 @@ impl Connection {
     fn has_room_for_input(&mut self) -> bool {
         self.session.accepts_commands()
             // Only reading shows that the client has closed the connection.
-            || self.input.len() < SMALL_COMMAND && self.session.waits.interruptible_task().is_some()
+            || self.input.len() < SMALL_COMMAND && self.session.waits.blocking_task().is_some_and(Task::depends_on_client)
             || self.session.outbox.has_output() && self.input.len() < self.session.max_queued_bytes()
     }
 
@@ -551,14 +552,15 @@ impl Connection {
     }
 
     /// Ends the requests that wait on behalf of a client that has left this long ago.
-    fn release_requests(&self, ago: Duration) {
-        let id = self.session.client.id;
-        self.session.port.backend.call(|node, clock, _, effects| {
-            node.requests().unblock_fetches_of(id, clock, effects);
+    fn release_requests(&mut self, ago: Duration) {
+        let Session { port, client, waits, .. } = &mut self.session;
+        let closed = Millis(port.backend.clock().now.0.saturating_sub(ago.as_millis() as u64));
+        waits.blocking_task().into_iter().for_each(|task| task.record_close(closed));
+        port.backend.call(|node, clock, _, effects| {
+            node.requests().unblock_fetches_of(client.id, clock, effects);
             // The writes of a running task are part of a command that has begun.
-            if !self.session.waits.is_blocked() {
-                let closed = Millis(clock.now.0.saturating_sub(ago.as_millis() as u64));
-                node.requests().cancel_requests_of(id, closed, clock, effects);
+            if !waits.is_blocked() {
+                node.requests().cancel_requests_of(client.id, closed, clock, effects);
             }
         });
     }

@@ -139,7 +139,11 @@ impl Session {
             self.answer(lateness.error());
             return true;
         }
-        let (wait, output) = match wait.into_ready_task(&self.outbox.queue, batch.context.clock().now) {
+        let wait = wait.into_ready_task(&self.outbox.queue, batch.context.clock().now);
+        if let Some(task) = wait.as_ref().ok().filter(|_| self.outbox.discards) {
+            task.discard_reply();
+        }
+        let (wait, output) = match wait {
             Ok(task) => match advance(&self.port.backend, batch, &mut self.jobs, task) {
                 Ok(reply) => {
                     if !self.waits.is_blocked() {

@@ -121,10 +121,10 @@ impl Waits {
         self.0.as_ref().is_some_and(|waits| !waits.stack.is_empty())
     }
 
-    /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
+    /// Returns the task for which later commands wait.
     #[inline]
-    pub(crate) fn interruptible_task(&mut self) -> Option<&mut Task> {
-        self.0.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
+    pub(crate) fn blocking_task(&mut self) -> Option<&Task> {
+        self.0.as_mut()?.stack.last_mut()?.task().map(|task| &*task)
     }
 
     /// Bytes of the requests that block later commands.
