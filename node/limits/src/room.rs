@@ -4,18 +4,20 @@
 //! Nothing is charged by hand. The allocator reports what it hands out, so no path can be forgotten, and a burst shows
 //! at once. The server compares the process with its limit every few milliseconds, and [sets](Room::set) how much more
 //! may be allocated. Without that, as in a library, the room is unlimited.
+//!
+//! Freed memory may be of no use for another size or thread. So until the next measurement, it makes up only for what
+//! was allocated since the last one.
 
 use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
 
 static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
-static LOWEST: AtomicIsize = AtomicIsize::new(0);
+/// The bytes by which [`ALLOCATED`] exceeds its minimum since the last measurement.
+static GROWTH: AtomicIsize = AtomicIsize::new(0);
 
 /// Records that the process has allocated this many bytes, or freed them if negative. Doesn't allocate.
 pub fn count_allocation(bytes: isize) {
-    let allocated = ALLOCATED.fetch_add(bytes, Relaxed) + bytes;
-    if allocated < LOWEST.load(Relaxed) {
-        LOWEST.fetch_min(allocated, Relaxed);
-    }
+    ALLOCATED.fetch_add(bytes, Relaxed);
+    GROWTH.update(Relaxed, Relaxed, |growth| (growth + bytes).max(0));
 }
 
 /// The bytes that the process has allocated and not freed.
@@ -29,11 +31,11 @@ pub struct Allocated {
 impl Allocated {
     pub fn measure() -> Self {
         let now = ALLOCATED.load(Relaxed);
-        Self { now: now as i64, lowest: LOWEST.swap(now, Relaxed).min(now) as i64 }
+        Self { now: now as i64, lowest: (now - GROWTH.swap(0, Relaxed)) as i64 }
     }
 }
 
-/// Bytes that may be allocated from now on. Negative if that many have to be freed first.
+/// Bytes that may be allocated after an [`Allocated::measure`]. Negative if the process is too large by that many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Allowance {
     /// Until the room [is full](Room::is_full).
@@ -47,7 +49,7 @@ impl Allowance {
     pub const UNLIMITED: Self = Self { new_work: i64::MAX, begun_work: i64::MAX };
 }
 
-/// The allocated bytes at which a node holds work back.
+/// The growth at which a node holds work back.
 #[derive(Debug)]
 pub struct Room {
     full_at: AtomicIsize,
@@ -62,32 +64,31 @@ impl Default for Room {
 
 impl Room {
     pub fn set(&self, allowance: Allowance) {
-        let after = |bytes: i64| ALLOCATED.load(Relaxed).saturating_add(bytes as isize);
-        self.full_at.store(after(allowance.new_work), Relaxed);
-        self.exhausted_at.store(after(allowance.begun_work), Relaxed);
+        self.full_at.store(allowance.new_work as isize, Relaxed);
+        self.exhausted_at.store(allowance.begun_work as isize, Relaxed);
     }
 
     /// Returns the bytes that are left until the room is full.
     pub fn free(&self) -> usize {
-        self.full_at.load(Relaxed).saturating_sub(ALLOCATED.load(Relaxed)).max(0) as usize
+        self.full_at.load(Relaxed).saturating_sub(GROWTH.load(Relaxed)).max(0) as usize
     }
 
     /// Returns the bytes that are left until the room is exhausted.
     #[inline]
     pub fn spare(&self) -> usize {
-        self.exhausted_at.load(Relaxed).saturating_sub(ALLOCATED.load(Relaxed)).max(0) as usize
+        self.exhausted_at.load(Relaxed).saturating_sub(GROWTH.load(Relaxed)).max(0) as usize
     }
 
     /// Whether clients have to wait before they send or ask for much.
     #[inline]
     pub fn is_full(&self) -> bool {
-        ALLOCATED.load(Relaxed) >= self.full_at.load(Relaxed)
+        GROWTH.load(Relaxed) >= self.full_at.load(Relaxed)
     }
 
     /// Whether a primary has to wait before it executes a command that may allocate much.
     #[inline]
     pub fn is_exhausted(&self) -> bool {
-        self.spare() == 0
+        GROWTH.load(Relaxed) >= self.exhausted_at.load(Relaxed)
     }
 }
 
@@ -106,7 +107,7 @@ mod tests {
             count_allocation(bytes);
             (room.free(), room.is_full(), room.is_exhausted())
         });
-        assert_eq!(states, [(130, false, false), (0, true, false), (0, true, true), (50, false, false)]);
+        assert_eq!(states, [(100, false, false), (0, true, false), (0, true, true), (20, false, false)]);
         let Allocated { now, lowest } = Allocated::measure();
         assert_eq!((now, lowest, Allocated::measure().lowest), (550, 470, 550));
     }

@@ -194,7 +194,7 @@ impl Client {
         self.last_progress.store(now.0, Ordering::Relaxed);
     }
 
-    fn is_stalled_for(&self, duration: Duration, now: Millis) -> bool {
+    pub(crate) fn is_stalled_for(&self, duration: Duration, now: Millis) -> bool {
         Millis(self.last_progress.load(Ordering::Relaxed)) + duration <= now
     }
 

@@ -21,7 +21,7 @@ use std::{
 
 use mizuya_limits::{Overdraft, Pool, Reservation, Room};
 use mizuya_settings::memory::CLIENTS;
-use mizuya_store::clock::Millis;
+use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE};
 
 use crate::long_reads::LongReads;
 
@@ -36,11 +36,12 @@ const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
 const MAX_SENT_WHEN_FULL: usize = 4 << 10;
 /// Limit on the unanswered requests of all clients, in bytes. More would only lengthen queues, in which commands fail.
 const MAX_SENT: usize = 16 << 20;
-/// The number of requests in flight that fills their account, and the charge for each, by which 64 make a [`STEP`].
+/// The most requests in flight that their account admits, and the charge for each, by which 64 make a [`STEP`].
 const MAX_REQUESTS: usize = 16_384;
 pub(crate) const REQUEST_CHARGE: usize = STEP / 64;
 /// While the account is not full, one client may use 1/8 of it.
 const SENT_SHARE: usize = 8;
+const _: () = assert!(MAX_SENT / SENT_SHARE <= mizuya_cluster::LONG_REQUEST, "no command may follow a long request");
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
 /// Bytes of commands that every connection may hold without a reservation, unless the room is full.
@@ -144,12 +145,13 @@ impl ClientMemory {
         let limit = CLIENTS.of(max_bytes);
         self.replies.resize(limit, MAX_UNREAD);
         self.requests.resize(limit.min(MAX_SENT), limit.min(MAX_SENT) / SENT_SHARE);
-        self.in_flight.resize(MAX_REQUESTS * REQUEST_CHARGE, 0);
+        // A primary copies a value below this size into each reply that it buffers.
+        self.in_flight.resize((limit / MIN_SHARED_VALUE).min(MAX_REQUESTS) * REQUEST_CHARGE, 0);
     }
 
-    /// Whether clients that stall should give up their memory, because others wait for it.
-    pub fn is_wanted(&self, now: Millis) -> bool {
-        self.room.is_full() || self.long_reads.is_stuck(now) || self.modest_reads.is_stuck(now)
+    /// Whether clients that stall should give up their memory, because long reads wait for it.
+    pub fn are_long_reads_stuck(&self, now: Millis) -> bool {
+        self.long_reads.is_stuck(now) || self.modest_reads.is_stuck(now)
     }
 
     /// Returns the bytes of unread replies at which a connection stops executing commands.

@@ -131,6 +131,9 @@ impl Port {
         if self.memory.room.is_full() {
             self.backend.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
         }
+        if shedding == Shedding::Any {
+            self.backend.call(|node, clock, _, effects| node.memory().shed_forwards(clock, effects));
+        }
         let shed =
             self.clients.select_for_shedding(shedding, self.memory.least_for_long_reads(), self.backend.clock().now);
         for id in &shed {

@@ -33,7 +33,7 @@ mod waits;
 use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
-use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
+use mizuya_cluster::{Shedding, effects::LongReply, protocol::origin::RequestId};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -241,9 +241,15 @@ impl Session {
     }
 
     /// Publishes all memory that the connection keeps alive while it waits, by which the node selects the clients to
-    /// shed. Watched keys, subscriptions and commands beyond [`SMALL_COMMAND`] have node-wide limits instead.
+    /// shed. Watched keys and subscriptions have node-wide limits instead, and so have commands beyond
+    /// [`SMALL_COMMAND`], until their client stalls in the middle of them.
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
-        let commands = (input_bytes + self.pending_request_bytes()).min(SMALL_COMMAND) + self.parser.allocated_bytes();
+        let mut commands = input_bytes + self.pending_request_bytes();
+        let is_stalled = || self.client.held_bytes() > 0 && self.client.is_stalled_for(Shedding::STALL, self.now());
+        if commands > SMALL_COMMAND && (self.has_unprocessed_input || !self.is_answered() || !is_stalled()) {
+            commands = SMALL_COMMAND;
+        }
+        commands += self.parser.allocated_bytes();
         let promised = self.outbox.long_reader.as_ref().map_or(0, |reader| reader.promised());
         let elsewhere = self.outbox.queue.remote_bytes().min(promised);
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;

@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Runs code of the sessions at the present time, and carries out its effects.
-    pub(super) fn with_sessions(&mut self, host: usize, run: impl FnOnce(&Process)) {
+    pub(crate) fn with_sessions(&mut self, host: usize, run: impl FnOnce(&Process)) {
         let Some(process) = self.nodes.process(host) else { return };
         process.host.set(process.clock.read(self.world.now), self.world.rng.random());
         run(process);

@@ -413,6 +413,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant("lock_has_no_lease", "replica::tests::a_lock_ends_with_its_lease_unless_its_attempt_has_written"),
     mutant("owner_ignores_leases", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
+    mutant("late_reads_are_a_snapshot", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
     mutant("run_goes_on_after_its_lease", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
     mutant("handover_ignores_locks", "scenarios::isolation::a_handover_neither_splits_a_commit_nor_waits_for_a_lease"),
     mutant(
@@ -464,7 +465,24 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::overload::a_slow_write_starts_only_if_its_client_has_not_given_it_up",
     ),
     mutant("slow_pipeline_keeps_its_place", "scenarios::overload::pipelines_of_slow_commands_take_turns"),
+    mutant(
+        "slow_tasks_run_all_at_once",
+        "scenarios::overload::slow_tasks_take_turns_for_as_long_as_their_clients_wait",
+    ),
+    mutant(
+        "slow_task_outlasts_its_client",
+        "scenarios::overload::a_slow_task_does_not_start_after_its_client_has_given_up",
+    ),
+    mutant("slow_tasks_wait_in_vain", "scenarios::overload::once_a_client_has_given_up_old_slow_tasks_are_refused"),
     // M7: room
+    mutant(
+        "unread_replies_exceed_the_room",
+        "scenarios::overload::without_room_a_primary_buffers_one_reply_at_a_time_for_a_client_of_another_node",
+    ),
+    mutant(
+        "long_forward_waits_without_room",
+        "scenarios::overload::without_room_a_long_write_waits_on_the_node_of_its_client",
+    ),
     mutant(
         "costly_command_runs_without_room",
         "scenarios::transactions::commands_that_copy_a_long_reply_wait_while_their_primary_has_no_room",

@@ -1,10 +1,15 @@
-//! More slow commands than a node can run (rule M6, slow lane).
+//! More slow commands than a node can run (rule M6, slow lane), and longer ones than it has room for (rule M7, room).
 
-use mizuya_store::resp::Reply;
+use mizuya_cluster::Shedding;
+use mizuya_limits::Allowance;
+use mizuya_store::{partition::partition_of, resp::Reply};
 use mizuya_wire::Reason;
 
-use super::isolation::cluster_with_keys;
-use crate::cluster::Cluster;
+use super::{
+    failures::hosts_of,
+    isolation::{cluster_with_keys, with_keys},
+};
+use crate::{cluster::Cluster, spec::ClusterSpec, world::PARTITIONS};
 
 /// How long a slow command keeps its thread.
 const SLOW_MILLIS: u64 = 200;
@@ -52,10 +57,22 @@ impl SlowSet {
     }
 
     fn reports_overload(&self) -> bool {
-        let process = self.cluster.nodes.process(0).unwrap();
-        let status = process.node.reports().status(process.clock.read(self.cluster.world.now));
-        status.problems.iter().any(|it| it.code == Reason::Overloaded.as_str() && it.message.starts_with("SINTERCARD"))
+        reports_overload(&self.cluster, "SINTERCARD")
     }
+}
+
+fn reports_overload(cluster: &Cluster, command: &str) -> bool {
+    let process = cluster.nodes.process(0).unwrap();
+    let problems = process.node.reports().status(process.clock.read(cluster.world.now)).problems;
+    problems.iter().any(|it| it.code == Reason::Overloaded.as_str() && it.message.starts_with(command))
+}
+
+fn is_overloaded(reply: &Reply) -> bool {
+    format!("{reply:?}").contains("OVERLOADED")
+}
+
+fn set_room(cluster: &Cluster, host: usize, allowance: Allowance) {
+    cluster.nodes.node(host).unwrap().memory().room().set(allowance);
 }
 
 #[test]
@@ -73,7 +90,7 @@ fn a_busy_node_answers_quick_commands_and_refuses_old_slow_ones() {
     let replies: Vec<_> = sockets.into_iter().flat_map(|socket| set.cluster.replies(socket, 1)).collect();
     let (answered, refused): (Vec<_>, Vec<_>) = replies.iter().partition(|reply| **reply == Reply::Integer(0));
     assert!((10..=12).contains(&answered.len()), "{replies:?}");
-    assert!(refused.iter().all(|reply| format!("{reply:?}").contains("OVERLOADED")), "{refused:?}");
+    assert!(refused.iter().copied().all(is_overloaded), "{refused:?}");
     assert!(set.cluster.world.now < began + 2200);
     assert!(set.reports_overload());
 
@@ -126,18 +143,143 @@ fn a_quick_command_does_not_overtake_a_slow_one_of_its_connection() {
 
 #[test]
 fn a_slow_write_starts_only_if_its_client_has_not_given_it_up() {
+    for host in [0, 1] {
+        give_up_a_slow_write(host);
+    }
+}
+
+fn give_up_a_slow_write(host: usize) {
     let mut set = SlowSet::new(4);
     set.crowd(6);
     let [leaves, times_out] = ["left", "timed-out"].map(|name| {
         let write = set.write(name);
-        set.cluster.send_lines(0, &write)
+        set.cluster.send_lines(host, &write)
     });
     set.cluster.run_for(10);
     set.cluster.close_socket(leaves);
     // The node reads that close late.
-    set.cluster.pause(0, 300);
+    set.cluster.pause(host, 300);
     set.cluster.run_for(400);
     set.cluster.close_socket(times_out);
     set.cluster.run_for(3000);
     assert_eq!([set.exists("left"), set.exists("timed-out")], [true, false]);
+}
+
+/// Returns a cluster, and the sockets of copies to other slots that wait for memory on host 0.
+fn waiting_copies<const N: usize>(names: [&str; N]) -> (Cluster, [u64; N]) {
+    let (mut cluster, [_, source, target]) =
+        with_keys(Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 7));
+    cluster.ask(0, &format!("SETRANGE {source} 100000 x"));
+    set_room(&cluster, 0, Allowance::NONE);
+    let sockets = names.map(|name| cluster.send_lines(0, &format!("COPY {source} {{{target}}}{name}")));
+    cluster.run_for(20);
+    (cluster, sockets)
+}
+
+fn count_copies(cluster: &mut Cluster, name: &str) -> usize {
+    let Reply::Array(keys) = cluster.ask(1, &format!("KEYS *{name}")) else { panic!("KEYS has failed") };
+    keys.len()
+}
+
+#[test]
+fn slow_tasks_take_turns_for_as_long_as_their_clients_wait() {
+    let (mut cluster, [leaves, waits, waits_too]) = waiting_copies(["left", "first", "second"]);
+    cluster.close_socket(leaves);
+    let listing = cluster.send_lines(0, "KEYS nothing");
+    cluster.run_for(10_000);
+    assert!(cluster.read_bytes(listing).is_empty() && !reports_overload(&cluster, ""));
+
+    set_room(&cluster, 0, Allowance::UNLIMITED);
+    let replies = [waits, waits_too, listing].map(|socket| cluster.replies(socket, 1).remove(0));
+    assert_eq!(replies, [Reply::Integer(1), Reply::Integer(1), Reply::Array(Vec::new())]);
+    assert_eq!(count_copies(&mut cluster, "left"), 1);
+}
+
+#[test]
+fn a_slow_task_does_not_start_after_its_client_has_given_up() {
+    let (mut cluster, [times_out, waits]) = waiting_copies(["timed-out", "awaited"]);
+    cluster.run_for(400);
+    cluster.close_socket(times_out);
+    cluster.run_for(200);
+    set_room(&cluster, 0, Allowance::UNLIMITED);
+    assert_eq!(cluster.replies(waits, 1), [Reply::Integer(1)]);
+    cluster.run_for(200);
+    assert_eq!(count_copies(&mut cluster, "timed-out"), 0);
+}
+
+#[test]
+fn once_a_client_has_given_up_old_slow_tasks_are_refused() {
+    let (mut cluster, [times_out, others @ ..]) = waiting_copies(["a", "b", "c", "d"]);
+    cluster.run_for(3000);
+    cluster.close_socket(times_out);
+    let closed = cluster.world.now;
+    assert!(others.iter().all(|socket| is_overloaded(&cluster.replies(*socket, 1)[0])));
+    assert!(cluster.world.now < closed + 300 && reports_overload(&cluster, "COPY"));
+}
+
+/// A cluster in which a partition's log is full, and its primary has no room.
+struct FullLog {
+    cluster: Cluster,
+    primary: usize,
+    /// The host that has no copy.
+    other: usize,
+}
+
+impl FullLog {
+    fn new() -> Self {
+        let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 8);
+        let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+        cluster.pause(replica, 200);
+        let mut log = Self { cluster, primary, other: 3 - primary - replica };
+        log.send_to(primary, &[["SET", "{t}first", &"x".repeat(5 << 20)]]);
+        set_room(&log.cluster, primary, Allowance::NONE);
+        log
+    }
+
+    fn send_to(&mut self, host: usize, commands: &[[&str; 3]]) -> u64 {
+        let socket = self.cluster.open_socket(host, usize::MAX);
+        for command in commands {
+            let [name, key, value] = command.map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
+            self.cluster.send_bytes(socket, format!("*3\r\n{name}{key}{value}").as_bytes());
+        }
+        self.cluster.run_for(20);
+        socket
+    }
+}
+
+#[test]
+fn without_room_a_long_write_waits_on_the_node_of_its_client() {
+    let mut log = FullLog::new();
+    let long = "x".repeat(4 << 20);
+    let pipeline = log.send_to(log.other, &[["SET", "{t}key", &long], ["SET", "{t}key", "short"]]);
+    assert_eq!(log.cluster.replies(pipeline, 2), [Reply::OK, Reply::OK]);
+    assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
+
+    let mut log = FullLog::new();
+    let in_parts = log.send_to(log.other, &[["MSET", "{t}key", &long]]);
+    assert!(is_overloaded(&log.cluster.replies(in_parts, 1)[0]));
+}
+
+#[test]
+fn at_its_limit_a_primary_refuses_the_waiting_writes_of_other_nodes_except_for_short_ones() {
+    let mut log = FullLog::new();
+    let socket = log.send_to(log.other, &[["SET", "{t}long", &"x".repeat(5000)], ["SET", "{t}short", "x"]]);
+    log.cluster.with_sessions(log.primary, |process| _ = process.port.shed_clients(Shedding::Any));
+    let replies = log.cluster.replies(socket, 2);
+    assert!(is_overloaded(&replies[0]) && replies[1] == Reply::OK, "{replies:?}");
+}
+
+#[test]
+fn without_room_a_primary_buffers_one_reply_at_a_time_for_a_client_of_another_node() {
+    let (mut cluster, [_, key, _]) =
+        with_keys(Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 9));
+    cluster.ask(0, &format!("SETRANGE {key} 999999 x"));
+    set_room(&cluster, 1, Allowance::NONE);
+    let stalled = cluster.open_socket(0, 64 << 10);
+    cluster.send_bytes(stalled, format!("GET {key}\nGET {key}\nSET {{{key}}}later x\n").as_bytes());
+    cluster.run_for(500);
+    assert_eq!(cluster.ask(2, &format!("EXISTS {{{key}}}later")), Reply::Integer(0));
+
+    let replies = cluster.replies(stalled, 3);
+    assert_eq!(replies.iter().filter(|reply| reply.is_error()).count(), 0);
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use mizuya_limits::Room;
 use mizuya_store::{
+    clock::Clock,
     entries::{DefragCursor, PageUsage},
     partition::Partition,
 };
@@ -58,6 +59,11 @@ impl<'a> MemoryApi<'a> {
     /// Drops the replies that are buffered for other members, if they are large. Call this when memory is short.
     pub fn drop_buffered_replies(self, shedding: Shedding, effects: &mut Effects) {
         self.node.requests.drop_buffered_replies(shedding, &self.node.shared, effects);
+    }
+
+    /// Refuses the waiting requests of other members that hold much. Call this at the limit of the process.
+    pub fn shed_forwards(self, clock: Clock, effects: &mut Effects) {
+        self.node.requests.shed_forwards(&mut self.node.call(clock, 0, effects));
     }
 
     /// Runs one short step of defragmentation in a partition. Returns `None` after the partition's last entry.

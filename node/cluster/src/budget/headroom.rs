@@ -26,7 +26,7 @@ const CUT_ABOVE: u64 = 500;
 const SLOW_ABOVE: u64 = 733;
 /// Above this, any client that holds memory may be shed.
 const DROP_ABOVE: u64 = 867;
-/// However much memory is lasting, new work may take this fraction of the headroom, and work that has begun twice that.
+/// New work may take this fraction of the headroom, unless that exhausts the room.
 const LEAST_ROOM: u64 = 8;
 /// The budget is cut again when the process has grown by this fraction of the headroom.
 const STEPS: u64 = 77;
@@ -75,6 +75,8 @@ pub struct Headroom {
     cut_at: Option<u64>,
     shrinking: Option<Shrinking>,
     short_lived: ShortLived,
+    /// When the room has last admitted new work.
+    had_room: Millis,
 }
 
 /// The progress of a process towards a lower limit.
@@ -91,7 +93,8 @@ impl Headroom {
     /// Creates a controller for a process that must stay below `limit`, and whose entries may use at most `max`.
     pub fn new(limit: u64, max: u64) -> Self {
         let scale = Scale::new(limit, max);
-        Self { scale, max, budget: max, cut_at: None, shrinking: None, short_lived: ShortLived::default() }
+        let short_lived = ShortLived::default();
+        Self { scale, max, budget: max, cut_at: None, shrinking: None, short_lived, had_room: Millis(0) }
     }
 
     /// Switches to other limits.
@@ -100,7 +103,8 @@ impl Headroom {
         let shrinking = Shrinking { ceiling, smallest: u64::MAX, deadline: now + SHRINK_TIMEOUT };
         let budget = self.budget.clamp(max / FLOOR, max);
         let shrinking = (limit < ceiling.limit).then_some(shrinking);
-        *self = Self { budget, shrinking, short_lived: self.short_lived.clone(), ..Self::new(limit, max) };
+        *self =
+            Self { budget, shrinking, short_lived: self.short_lived.clone(), had_room: now, ..Self::new(limit, max) };
     }
 
     /// Tracks a process whose limit was lowered, until it fits or stops shrinking. `container` is the limit that the
@@ -185,6 +189,9 @@ impl Headroom {
     /// that follow.
     pub fn observe(&mut self, resident: u64, allocated: Allocated, accounted: u64, now: Millis) {
         let had_room = self.allowance(resident).new_work + (allocated.now - allocated.lowest) > 0;
+        if had_room {
+            self.had_room = now;
+        }
         let [bytes, lowest] = [allocated.now, allocated.lowest].map(|bytes| bytes - accounted as i64);
         let is_inconclusive = had_room && resident >= self.ceiling().at(GIVE_BELOW);
         self.short_lived.record(Sample { now: bytes, lowest, is_inconclusive }, now);
@@ -194,20 +201,23 @@ impl Headroom {
     pub fn allowance(&self, resident: u64) -> Allowance {
         let ceiling = self.ceiling();
         let until = |threshold| ceiling.at(threshold) as i64 - resident as i64;
-        let least = |shares| {
-            let unused = (shares * ceiling.headroom / LEAST_ROOM) as i64 - self.short_lived.bytes() as i64;
-            unused.min(until(DROP_ABOVE))
-        };
-        Allowance { new_work: until(CUT_ABOVE).max(least(1)), begun_work: until(SLOW_ABOVE).max(least(2)) }
+        let least = (ceiling.headroom / LEAST_ROOM) as i64 - self.short_lived.bytes() as i64;
+        // The rest of the headroom is for the one value that may overdraw the room.
+        let begun_work = until(SLOW_ABOVE);
+        Allowance { new_work: until(CUT_ABOVE).max(least.min(begun_work)), begun_work }
     }
 
-    /// Whether any client that holds memory may be shed, to avoid an OOM kill.
-    pub fn is_at_limit(&self, resident: u64) -> bool {
-        resident > self.ceiling().at(DROP_ABOVE)
+    /// Returns which clients have to give up their memory: any to avoid an OOM kill, and stalled ones if waiting has
+    /// not drained the room, because their memory would soon count as lasting.
+    pub fn shedding(&self, resident: u64, now: Millis) -> Option<Shedding> {
+        if resident > self.ceiling().at(DROP_ABOVE) {
+            return Some(Shedding::Any);
+        }
+        (now >= self.had_room + Shedding::STALL).then_some(Shedding::Stalled)
     }
 
     /// Returns the size that [`Self::budget_for`] should react to, which leaves short-lived memory out. Only a process
-    /// that is [at its limit](Self::is_at_limit) evicts for that too, because an OOM kill would cost all entries.
+    /// at its limit evicts for that too, because an OOM kill would cost all entries.
     pub fn lasting_size(&self, resident: u64) -> u64 {
         let [cut, slow, drop] = [CUT_ABOVE, SLOW_ABOVE, DROP_ABOVE].map(|threshold| self.ceiling().at(threshold));
         let kept = resident.saturating_sub(self.short_lived.bytes());
@@ -286,13 +296,13 @@ mod tests {
     }
 
     #[test]
-    fn new_work_waits_before_begun_work_does_and_lasting_memory_leaves_both_a_share() {
+    fn new_work_waits_before_begun_work_does_and_lasting_memory_leaves_it_a_share() {
         let allowance = |sizes: &[u64], resident| {
             let Allowance { new_work, begun_work } = after_burst(sizes).allowance(resident);
             [new_work, begun_work]
         };
         assert_eq!([allowance(&[], 800), allowance(&[60], 860)], [[50, 120], [-10, 60]]);
-        assert_eq!([allowance(&[], 870), allowance(&[], 950), allowance(&[], 970)], [[37, 75], [11, 11], [-9, -9]]);
+        assert_eq!([allowance(&[], 870), allowance(&[], 910), allowance(&[], 930)], [[37, 50], [10, 10], [-10, -10]]);
     }
 
     #[test]
@@ -302,6 +312,17 @@ mod tests {
             let allocated = Allocated { now: 750 + 70, lowest: 750 + drains_to };
             (1..60).for_each(|second| headroom.observe(870, allocated, MAX, Millis(second * 1000)));
             assert_eq!(headroom.budget_for(headroom.lasting_size(870), MAX), expected);
+        }
+    }
+
+    #[test]
+    fn stalled_clients_are_shed_only_if_the_room_stays_full() {
+        for (drains_to, expected) in [(40, None), (70, Some(Shedding::Stalled))] {
+            let mut headroom = after_burst(&[]);
+            headroom.observe(870, Allocated { now: 750 + 70, lowest: 750 + drains_to }, MAX, Millis(500));
+            let shedding =
+                [(870, 999), (870, 1000), (961, 999)].map(|(size, now)| headroom.shedding(size, Millis(now)));
+            assert_eq!(shedding, [None, expected, Some(Shedding::Any)]);
         }
     }
 

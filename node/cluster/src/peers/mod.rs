@@ -228,15 +228,22 @@ impl Outboxes {
     /// Sends a peer a reply that is already encoded for [`Reply::from_resp3`]. A reply that exceeds the reply credit is
     /// buffered until the peer fetches it (rule M1, long replies).
     pub(crate) fn reply_encoded(&self, origin: Origin, reply: OutputBuffer, near_cache_ms: u64, effects: &mut Effects) {
-        let Origin::Peer { name, id, reply_credit, .. } = origin else { return };
+        let Origin::Peer { name, id, reply_credit, connection, .. } = origin else { return };
         if reply.remaining() <= reply_credit as usize || mutant!("long_replies_are_pushed") {
             let outcome = Forwarded::Reply { bytes: reply.into_bytes(), near_cache_ms };
             return self.send(&name, Message::Forwarded { id, outcome }, effects);
         }
         effects.work += reply.copied_bytes();
-        if self.outbox(&name).buffer_reply(id, reply) {
+        if self.outbox(&name).buffer_reply(id, connection, reply) {
             effects.wake_peer(&name);
         }
+    }
+
+    /// Whether a peer has yet to fetch an earlier reply for the same client.
+    #[cold]
+    pub(crate) fn awaits_fetch(&self, origin: &Origin) -> bool {
+        let Origin::Peer { name, id, connection, .. } = origin else { return false };
+        self.outbox(name).has_earlier_reply(*id, *connection) && !mutant!("unread_replies_exceed_the_room")
     }
 
     /// Handles a peer's request for the next `bytes` of a buffered reply.
@@ -246,13 +253,12 @@ impl Outboxes {
         }
     }
 
-    /// Frees memory under pressure: see [`Outbox::drop_buffered_replies`].
+    /// Frees memory under pressure, down to `most` bytes for all peers together: see [`Outbox::drop_buffered_replies`].
     pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, effects: &mut Effects) {
         let instead = overloaded().to_resp3();
         let outboxes = self.by_peer.read();
-        // However many peers there are, together they keep as much as two may.
         let peers = outboxes.values().filter(|outbox| outbox.has_buffered_replies()).count() as u64;
-        let most = most / peers.max(2) * 2;
+        let most = most / peers.max(1);
         for (name, outbox) in outboxes.iter() {
             if outbox.drop_buffered_replies(shedding, most, &instead) {
                 effects.wake_peer(name);

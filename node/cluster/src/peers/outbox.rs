@@ -68,6 +68,8 @@ struct Inner {
     control_messages: VecDeque<Message>,
     /// Replies that exceed the peer's reply credit, by the id of its forward.
     buffered: BTreeMap<u64, BufferedReply>,
+    /// For each connection, the id of its last buffered reply.
+    last_buffered: BTreeMap<u64, u64>,
     /// Changes go first into the next frame, because the last frame was full.
     changes_first: bool,
     /// Partitions whose entries the peer still needs.
@@ -238,13 +240,14 @@ impl Outbox {
     }
 
     /// Buffers a reply until the peer fetches it, and sends the peer its length. Returns false if no stream is open.
-    pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer) -> bool {
+    pub(crate) fn buffer_reply(&self, id: u64, connection: u64, reply: OutputBuffer) -> bool {
         let mut inner = self.inner.lock();
         if inner.is_open() {
             let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
             let reply = BufferedReply { reply, is_begun: false, idle_since: None, is_stalled: false };
             inner.buffered.insert(id, reply);
+            inner.last_buffered.insert(connection, id);
         }
         inner.is_open()
     }
@@ -272,6 +275,13 @@ impl Outbox {
         is_needed
     }
 
+    /// Whether the reply to an earlier command of the connection is still buffered.
+    pub(super) fn has_earlier_reply(&self, id: u64, connection: u64) -> bool {
+        let inner = self.inner.lock();
+        let last = inner.last_buffered.get(&connection);
+        last.is_some_and(|last| *last < id && inner.buffered.contains_key(last))
+    }
+
     pub(crate) fn has_buffered_replies(&self) -> bool {
         !self.inner.lock().buffered.is_empty()
     }
@@ -282,7 +292,9 @@ impl Outbox {
     }
 
     pub(crate) fn mark_stalled_replies(&self, now: Millis) {
-        for buffered in self.inner.lock().buffered.values_mut() {
+        let Inner { buffered, last_buffered, .. } = &mut *self.inner.lock();
+        last_buffered.retain(|_, id| buffered.contains_key(id));
+        for buffered in buffered.values_mut() {
             buffered.is_stalled = now >= *buffered.idle_since.get_or_insert(now) + Shedding::STALL;
         }
     }

@@ -14,7 +14,7 @@
 //! | replication, from primary to replica and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | dictionaries of compressed values | `Dictionary`, `DictionaryUnknown` |
 //! | access statistics for a primary | `Usage`, `Hits` |
-//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `ReadReply` |
+//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `ReadReply`, `GivenUp` |
 //! | ending an isolated command | `Inquiry` |
 //! | pub/sub and other events | `Interests`, `Events` |
 //! | passing a broken link | `RelayWanted`, `RelayOffered`, [`Relayed`] |
@@ -341,6 +341,8 @@ pub enum Message {
         id: u64,
         bytes: u64,
     },
+    /// The ids of forwards whose client has given up. Those that wait are failed (rule C10, late writes).
+    GivenUp(Vec<u64>),
     /// From a primary to the owner of an attempt whose lease has run out. The owner sends `Release`, unless it is
     /// committing (rule X8, leases).
     Inquiry {
@@ -425,6 +427,7 @@ impl Message {
                 | Self::Forward(_)
                 | Self::Forwarded { .. }
                 | Self::ReadReply { .. }
+                | Self::GivenUp(_)
                 | Self::RelayWanted(_)
                 | Self::RelayOffered(_)
                 | Self::Relayed(_)
@@ -443,7 +446,7 @@ impl Message {
             Self::Usage { buckets, .. } => {
                 buckets.iter().map(|bucket| 20 + bucket.entries.len() + bucket.ghosts.len()).sum()
             }
-            Self::Hits { positions, .. } => size_of_val(&positions[..]),
+            Self::Hits { positions: numbers, .. } | Self::GivenUp(numbers) => size_of_val(&numbers[..]),
             Self::Forward(forward) => forward.body.size(),
             Self::ForwardBatch(ForwardBatch { commands: bytes, .. })
             | Self::Replies(ReplyBatch(bytes))

@@ -7,6 +7,7 @@ use super::{
     Envelope, Requests,
     execute::batch::BatchRun,
     forward::{MAX_HOPS, outcomes::unreadable_reply, table::CommandEntry},
+    withdraw::LONG_REQUEST,
 };
 use crate::{
     call::CallContext,
@@ -52,7 +53,11 @@ impl Requests {
         }
         // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
         let epoch = if request.keeps_order() { epoch } else { 0 };
+        let is_too_long = cx.shared.partitions.room.is_exhausted() && request.body.size() >= LONG_REQUEST;
         self.serve_in_order(Envelope { epoch, ..request }, cx);
+        if is_too_long && !mutant!("long_forward_waits_without_room") {
+            self.return_long(partition, from, id, cx);
+        }
     }
 
     /// Executes a batch. Returns its remainder if it is time to yield to other work (rule M3, short work).

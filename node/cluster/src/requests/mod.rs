@@ -22,7 +22,7 @@
 //! |---|---|
 //! | executing commands, transactions and scripts on this member | [`execute`](mod@execute) |
 //! | sending them to another member, and handling the outcome | `forward`; [`near_cache`] answers hot keys instead |
-//! | waiting | `queue`, `delayed` |
+//! | waiting | `queue`, `delayed`, `withdraw` |
 
 mod attempt_commits;
 pub mod awaited;
@@ -34,6 +34,7 @@ pub mod gather;
 pub mod near_cache;
 mod queue;
 mod serve;
+pub(crate) mod withdraw;
 
 use std::{
     sync::{
@@ -454,10 +455,10 @@ impl Requests {
         self.forwards.lock().remote.fetch(id, bytes, shared, effects);
     }
 
-    /// Drops a peer's buffered replies, if together they exceed the total reply credit.
+    /// Drops the replies that are buffered for peers, if together they exceed half of the total reply credit.
     pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, shared: &Shared, effects: &mut Effects) {
         let total_reply_credit = self.forwards.lock().credits.capacity();
-        shared.outboxes.drop_buffered_replies(shedding, total_reply_credit, effects);
+        shared.outboxes.drop_buffered_replies(shedding, total_reply_credit / 2, effects);
     }
 
     pub(crate) fn set_total_reply_credit(&self, bytes: u64) {

@@ -14,7 +14,6 @@ use std::{
 };
 
 use mizuya_store::{
-    clock::Millis,
     commands::request::{AttemptId, CallAction, KeySet},
     partition::Partition,
 };
@@ -28,6 +27,8 @@ use crate::{
 
 /// Maximum number of queued requests in all partitions.
 const MAX_QUEUED: usize = 65_536;
+/// The same while the room is exhausted. Even a short request takes up to a kilobyte.
+const MAX_QUEUED_WITHOUT_ROOM: usize = MAX_QUEUED / 8;
 /// The [`Backlog::route`] of a forward that is at a relay (rule F3, relayed commands). No outbox has this number.
 const RELAY: u32 = 0;
 
@@ -62,6 +63,15 @@ impl Waiters {
             self.connections.insert(request.connection(cx));
         }
         self.requests.push((request, keys));
+    }
+
+    /// Removes the waiters that `is_taken` accepts.
+    pub(super) fn extract(&mut self, is_taken: impl Fn(&Envelope) -> bool, cx: &CallContext<'_>) -> Vec<Envelope> {
+        let taken: Vec<_> = self.requests.extract_if(.., |(it, _)| is_taken(it)).map(|(request, _)| request).collect();
+        if !taken.is_empty() {
+            std::mem::take(self).requests.into_iter().for_each(|(request, keys)| self.push(request, keys, cx));
+        }
+        taken
     }
 
     /// Lets the other connections go before the rest of this one's pipeline (rule M6, slow lane).
@@ -167,16 +177,22 @@ impl Lanes {
         lane.insert(place, request);
     }
 
-    /// Removes the requests whose deadline has passed, except those that wait for locks.
-    pub(super) fn remove_overdue(&mut self, now: Millis) -> Vec<Envelope> {
-        let mut overdue = Vec::new();
-        for lane in self.in_order() {
-            let (late, rest): (VecDeque<_>, VecDeque<_>) =
-                std::mem::take(lane).into_iter().partition(|request| now >= request.deadline);
+    /// Removes the requests that `is_taken` accepts.
+    pub(super) fn extract(&mut self, is_taken: impl Fn(&Envelope) -> bool, cx: &CallContext<'_>) -> Vec<Envelope> {
+        let mut taken = self.for_locks.extract(&is_taken, cx);
+        taken.extend(self.extract_queued(is_taken));
+        taken
+    }
+
+    /// As [`Self::extract`], but leaves those that wait for locks.
+    pub(super) fn extract_queued(&mut self, is_taken: impl Fn(&Envelope) -> bool) -> Vec<Envelope> {
+        let mut taken = Vec::new();
+        for lane in self.in_order().into_iter().filter(|lane| lane.iter().any(&is_taken)) {
+            let (matching, rest): (VecDeque<_>, VecDeque<_>) = std::mem::take(lane).into_iter().partition(&is_taken);
             *lane = rest;
-            overdue.extend(late);
+            taken.extend(matching);
         }
-        overdue
+        taken
     }
 }
 
@@ -273,14 +289,14 @@ impl Queues {
         result
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        self.total.load(Ordering::Relaxed) >= MAX_QUEUED
+    pub(super) fn is_full(&self, cx: &CallContext<'_>) -> bool {
+        self.count() >= if cx.shared.partitions.room.is_exhausted() { MAX_QUEUED_WITHOUT_ROOM } else { MAX_QUEUED }
     }
 
     /// Queues a request, or rejects it with `OVERLOADED` if the queues are full. Calls other than `Release` are
     /// declined.
     pub(super) fn enqueue(&self, request: Envelope, cx: &mut CallContext<'_>) {
-        if self.is_full() {
+        if self.is_full(cx) {
             return cx.reply(request.origin, overloaded());
         }
         // No other code retries a `Release` that a broken stream has lost, and its keys would stay locked for a whole
@@ -312,7 +328,7 @@ fn is_from_peer(request: &Envelope) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_store::commands::request::Request;
+    use mizuya_store::{clock::Millis, commands::request::Request};
 
     use super::*;
     use crate::protocol::origin::RequestId;

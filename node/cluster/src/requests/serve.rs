@@ -2,14 +2,13 @@
 //! [queue](super::queue). Queued requests are tried again in order (rule F2, order of commands).
 
 use mizuya_store::{
-    clock::Millis,
     commands::request::{KeySet, Request},
     partition::Partition,
     resp::{Declined, Reply},
 };
 
 use super::{
-    Envelope, Execution, LATE_AFTER, NOT_NOW, Requests,
+    Envelope, Execution, NOT_NOW, Requests,
     execute::{atomic::Scope, calls::RoutedCall, execute_queued, transactions::execute_together},
     forward::Owner,
     queue::{Lanes, Waiters},
@@ -18,9 +17,7 @@ use super::{
 use crate::{
     call::CallContext,
     protocol::origin::Origin,
-    replica::errors::{
-        awaits_holder, copies_behind, given_up, growing_too_fast, not_begun, overloaded, still_locked, too_busy,
-    },
+    replica::errors::{awaits_holder, copies_behind, growing_too_fast, not_begun, overloaded, still_locked, too_busy},
 };
 
 /// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
@@ -52,7 +49,7 @@ impl Requests {
     /// Serves a request in order, under the queue's lock. Releasing a key lock takes the queue's lock too, so no waiter
     /// misses a wakeup.
     pub(super) fn serve_behind_queue(&self, request: Envelope, cx: &mut CallContext<'_>) {
-        let is_full = self.queues.is_full();
+        let is_full = self.queues.is_full(cx);
         self.queues.change(request.partition, |lanes| {
             let ends = request.ends_attempt();
             let last_call = request.call().filter(|_| ends);
@@ -211,33 +208,6 @@ impl Requests {
         cx.shared.slow_lane.finish_serving(cx.effects);
     }
 
-    /// Fails the requests for which a client has waited in vain before it closed its connection. The repetition of such
-    /// a write through another member could overtake it, and a slow read would only waste time.
-    pub(crate) fn cancel_requests_of(&self, connection: u64, closed: Millis, cx: &mut CallContext<'_>) {
-        let is_given_up = |request: &Envelope| {
-            matches!(request.origin, Origin::Client(id) if id.connection == connection)
-                && request.keeps_order()
-                && closed >= request.arrived + LATE_AFTER
-        };
-        for partition in self.queues.partitions_in_turn().filter(|partition| !self.queues.is_empty(*partition)) {
-            self.queues.change(partition, |lanes| {
-                let is_late_write = |request: &Envelope| is_given_up(request) && request.is_plain_write();
-                let (late, others) = std::mem::take(&mut lanes.from_clients).into_iter().partition(is_late_write);
-                lanes.from_clients = others;
-                for request in late {
-                    cx.reply(request.origin, not_begun(partition));
-                }
-                for (request, keys) in std::mem::take(&mut lanes.for_locks).requests {
-                    if is_given_up(&request) && !mutant!("waiter_outlasts_its_client") {
-                        cx.reply(request.origin, given_up());
-                    } else {
-                        lanes.for_locks.push(request, keys, cx);
-                    }
-                }
-            });
-        }
-    }
-
     /// Retries a partition's queued requests after a replica has confirmed changes, which may have freed log capacity.
     pub(crate) fn on_log_capacity(&self, partition: Partition, cx: &mut CallContext<'_>) {
         if !self.queues.is_empty(partition) {
@@ -268,7 +238,7 @@ impl Requests {
                     }
                 }
             }
-            lanes.remove_overdue(cx.now())
+            lanes.extract_queued(|request| cx.now() >= request.deadline)
         });
         for request in overdue {
             let reply = timeout_error(partition, cx);

@@ -125,11 +125,8 @@ impl Watch {
         self.headroom.observe(charged, Allocated::measure(), self.engine.node().memory().bytes(), now);
         self.throttle_clients(charged, now);
         self.adjust_budget(resident, now);
-        let shedding = if self.headroom.is_at_limit(charged) {
-            Some(Shedding::Any)
-        } else {
-            self.clients.is_wanted(now).then_some(Shedding::Stalled)
-        };
+        let for_long_reads = || self.clients.are_long_reads_stuck(now).then_some(Shedding::Stalled);
+        let shedding = self.headroom.shedding(charged, now).or_else(for_long_reads);
         if shedding.is_some_and(shed_clients) && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(
                 "the process is near its memory limit: disconnecting clients with many unread replies or unfinished \

@@ -61,7 +61,7 @@ pub(super) fn prepare(socket: &TcpStream, silence: Duration) -> io::Result<()> {
 /// Frames of a connection after its preface. Only small ones are accepted until [`receive_on_this_thread`].
 pub(super) fn frames(socket: Socket) -> Frames {
     let lengths = LengthDelimitedCodec::builder().max_frame_length(MAX_OPENING_BYTES).new_codec();
-    Framed::new(socket, FrameCodec(lengths))
+    Framed::new(socket, FrameCodec::new(lengths))
 }
 
 /// Prepares to receive an identified peer's messages: lifts the limit on frame size, leaves the login budget, and
@@ -78,7 +78,7 @@ pub(super) fn receive_on_this_thread(frames: &mut Frames, lane: Lane) -> io::Res
         }
         Either::Right(plain) => *plain = moved(plain)?,
     }
-    frames.codec_mut().0.set_max_frame_length(MAX_FRAME_BYTES);
+    frames.codec_mut().lengths.set_max_frame_length(MAX_FRAME_BYTES);
     Ok(())
 }
 
@@ -95,14 +95,40 @@ pub(super) fn opening(opening: Opening) -> Output {
     Output::Frame(Frame { opening: Some(opening), ..Frame::default() })
 }
 
-pub(super) struct FrameCodec(LengthDelimitedCodec);
+/// Decodes an empty frame before each large one, so that its receiver can wait before the memory is allocated.
+pub(super) struct FrameCodec {
+    lengths: LengthDelimitedCodec,
+    /// The length of a frame has been read.
+    is_in_frame: bool,
+    announced: Option<usize>,
+}
+
+impl FrameCodec {
+    fn new(lengths: LengthDelimitedCodec) -> Self {
+        Self { lengths, is_in_frame: false, announced: None }
+    }
+
+    /// Returns the length of the next frame, if the last one has only announced it.
+    pub(super) fn take_announced(&mut self) -> Option<usize> {
+        self.announced.take()
+    }
+}
 
 impl Decoder for FrameCodec {
     type Item = Frame;
     type Error = io::Error;
 
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
-        let Some(frame) = self.0.decode(buffer)? else { return Ok(None) };
+        if let Some(header) = buffer.first_chunk().filter(|_| !self.is_in_frame) {
+            self.is_in_frame = true;
+            let length = u32::from_be_bytes(*header) as usize;
+            if (LARGE_BYTES + 1..=self.lengths.max_frame_length()).contains(&length) {
+                self.announced = Some(length);
+                return Ok(Some(Frame::default()));
+            }
+        }
+        let Some(frame) = self.lengths.decode(buffer)? else { return Ok(None) };
+        self.is_in_frame = false;
         if frame.len() > LARGE_BYTES {
             *buffer = BytesMut::from(&buffer[..]);
         }
@@ -133,7 +159,7 @@ mod tests {
     use crate::peer::pieces::pieces_of;
 
     fn codec(limit: usize) -> FrameCodec {
-        FrameCodec(LengthDelimitedCodec::builder().max_frame_length(limit).new_codec())
+        FrameCodec::new(LengthDelimitedCodec::builder().max_frame_length(limit).new_codec())
     }
 
     #[test]
@@ -162,13 +188,15 @@ mod tests {
     }
 
     #[test]
-    fn the_buffer_of_a_large_frame_is_not_kept() {
+    fn a_large_frame_is_announced_and_its_buffer_is_not_kept() {
         let mut codec = codec(MAX_FRAME_BYTES);
         let frame = Frame { datagrams: vec![vec![0; 2 * LARGE_BYTES].into()], ..Frame::default() };
         let mut received = BytesMut::with_capacity(3 * LARGE_BYTES);
         for piece in pieces_of(&frame) {
             codec.encode(Output::Piece(piece), &mut received).unwrap();
         }
+        assert_eq!(codec.decode(&mut received).unwrap(), Some(Frame::default()));
+        assert_eq!(codec.take_announced(), Some(frame.encoded_len()));
         assert!(codec.decode(&mut received).unwrap() == Some(frame));
         assert!(!received.try_reclaim(LARGE_BYTES));
     }

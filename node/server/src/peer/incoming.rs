@@ -34,6 +34,7 @@ use super::{
     OURSELVES, PeerPort, StreamEvent,
     caller::Caller,
     frames::{Frames, OPENING_TIMEOUT, opening, receive_on_this_thread},
+    large_frames::LargeFrames,
 };
 use crate::engine::Engine;
 
@@ -47,6 +48,7 @@ pub(super) struct IncomingStreams {
     /// One permit per open stream, up to [`MAX_STREAMS`].
     places: Arc<Semaphore>,
     open: Mutex<OpenStreams>,
+    large_frames: LargeFrames,
 }
 
 /// Why a stream is refused: a code for programs, and a sentence for people.
@@ -54,7 +56,12 @@ type Refusal = (&'static str, String);
 
 impl IncomingStreams {
     pub(super) fn new(port: PeerPort) -> Self {
-        Self { port, places: Arc::new(Semaphore::new(MAX_STREAMS)), open: Mutex::default() }
+        Self {
+            port,
+            places: Arc::new(Semaphore::new(MAX_STREAMS)),
+            open: Mutex::default(),
+            large_frames: LargeFrames::default(),
+        }
     }
 
     /// Receives messages until the stream ends.
@@ -81,11 +88,14 @@ impl IncomingStreams {
         self.port.engine.links().add_address(&name, from.ip());
         let poison = self.port.engine.poison();
         if !is_control {
-            return poison.guard_task(receive(&self.port, &name, generation, frames, Lane::Data)).await;
+            return poison
+                .guard_task(receive(&self.port, &self.large_frames, &name, generation, frames, Lane::Data))
+                .await;
         }
         let port = self.port.clone();
         let name = name.clone();
-        let receiving = async move { receive(&port, &name, generation, frames, Lane::Control).await };
+        let large_frames = self.large_frames.clone();
+        let receiving = async move { receive(&port, &large_frames, &name, generation, frames, Lane::Control).await };
         AbortOnDropHandle::new(self.port.threads.control().spawn(poison.guard_task(receiving))).await?
     }
 
@@ -114,6 +124,7 @@ impl IncomingStreams {
 
 async fn receive(
     port: &PeerPort,
+    large_frames: &LargeFrames,
     name: &MemberName,
     generation: Generation,
     mut frames: Frames,
@@ -123,7 +134,7 @@ async fn receive(
     let engine = &port.engine;
     engine.links().peer_is_alive(name);
     let mut is_first = true;
-    while let Some(Ok(frame)) = frames.next().await {
+    while let Some(frame) = large_frames.next(&mut frames, engine.node().memory().room()).await {
         let Frame { messages, datagrams, .. } = frame;
         let has_entries = apply_messages(engine, name, generation, messages).await;
         // The first frame contains a hello, after which this member opens a stream to the peer.

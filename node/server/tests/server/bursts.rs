@@ -70,4 +70,25 @@ mod as_root {
         drop(stalled);
         check("unread replies");
     }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_full_primary_survives_the_longest_values_from_many_pods_at_once() {
+        const PODS: u8 = 8;
+        let pods = Pods::start(PODS);
+        write(&mut pods.network.client(1), &["SET", "{one}"], 0..PAGES * 2 / 3, PAGE_BYTES);
+        let value = vec![b'x'; 20 << 20];
+        let set = |member| match pods.network.client(member).call(&[b"SET", b"{one}", &value]) {
+            Answer::Line(line) => line.to_owned(),
+            Answer::Value(_) => panic!("SET has returned a value"),
+        };
+        let replies: Vec<_> = thread::scope(|scope| {
+            let threads: Vec<_> = (1..=PODS).chain(1..=PODS).map(|member| scope.spawn(move || set(member))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+        pods.assert_alive();
+        // A slow machine refuses a write that has waited for seconds.
+        assert!(replies.iter().all(|reply| reply == "+OK" || reply.starts_with("-OVERLOADED")), "{replies:?}");
+        assert!(replies.iter().any(|reply| reply == "+OK"));
+    }
 }

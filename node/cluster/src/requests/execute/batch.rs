@@ -118,8 +118,9 @@ impl<'a> BatchRun<'a> {
             connection,
         };
         let writer = &mut ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
-        let awaits_room = command.may_copy_much(args.len()) && self.shared.partitions.is_out_of_room(command.cost);
-        if !awaits_room && try_local_read(self.queues, &self.context, &routed, writer, self.shared) {
+        if !self.shared.partitions.room.is_exhausted()
+            && try_local_read(self.queues, &self.context, &routed, writer, self.shared)
+        {
             if !self.replies.push_encoded(id, &mut self.encoded, reply_credit) {
                 let reply = std::mem::replace(&mut self.encoded, OutputBuffer::for_peer(SMALL_REPLY));
                 self.shared.outboxes.reply_encoded(origin(), reply, 0, self.effects);

@@ -94,6 +94,12 @@ pub(super) fn execute(
     if cx.is_busy() && (command.may_be_slow() || args.len() > MAX_KEYS_AT_ONCE) {
         return Execution::Locked(KeySet::default());
     }
+    if command.access == Access::Read
+        && cx.shared.partitions.room.is_exhausted()
+        && cx.shared.outboxes.awaits_fetch(origin)
+    {
+        return Execution::Locked(KeySet::default());
+    }
     let added = added_by_long_set(routed, cx);
     let growth = command.may_copy_much(args.len()).then_some(command.cost);
     let requirements = Requirements { access: command.access, growth, args: added.as_ref().map_or(args, |it| it) };

@@ -9,7 +9,7 @@ use mizuya_store::{
 };
 
 use super::{
-    Forwarder,
+    FORWARD_TIMEOUT, Forwarder,
     long_replies::RemoteReply,
     table::{CommandEntry, Forwards, OpenForward},
 };
@@ -19,8 +19,8 @@ use crate::{
     effects::LongReply,
     membership::member::{MemberName, MemberState},
     protocol::origin::Origin,
-    replica::errors::{not_begun, outcome_unknown, stream_broke},
-    requests::{Envelope, quorum_error},
+    replica::errors::{growing_too_fast, not_begun, outcome_unknown, stream_broke},
+    requests::{Envelope, quorum_error, withdraw::LONG_REQUEST},
 };
 
 impl Forwarder<'_> {
@@ -92,6 +92,11 @@ impl Forwarder<'_> {
     pub(crate) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let OpenForward { request, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
+        if cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.size() >= LONG_REQUEST {
+            // Its primary keeps returning it for lack of memory.
+            cx.reply(request.origin, growing_too_fast());
+            return partition;
+        }
         let request = if request.relayed { request } else { request.renewed(cx.clock) };
         self.queues.enqueue(Envelope { epoch, ..request }, cx);
         partition

@@ -263,10 +263,14 @@ impl Command {
         matches!(self.request_policy, OnePartition(..)) && self.keys != SECOND_IS_KEY
     }
 
-    /// Whether `isolation: strict` makes the command atomic, although it could be split by key, as `MGET` and `DEL`
-    /// can.
+    /// Whether each key can go to its own partition, as those of `MGET` and `DEL` can.
+    pub fn is_split_by_key(&self) -> bool {
+        matches!(self.request_policy, EachKey(..))
+    }
+
+    /// Whether `isolation: strict` makes the command atomic, although it could be split by key.
     pub fn is_isolated_when_strict(&self) -> bool {
-        matches!(self.request_policy, EachKey(..)) && !self.is_always_split
+        self.is_split_by_key() && !self.is_always_split
     }
 
     /// Whether this is `PUBLISH` or `SPUBLISH`.
