@@ -2,6 +2,7 @@
 //! must keep 99 % of its keys.
 
 use super::client::{RawClient, bulk, command};
+use super::evictions::{self, Evictions};
 use super::keys::{delete, store};
 use super::{MIB, Target, repeat};
 use anyhow::{Context, Result, ensure};
@@ -9,6 +10,11 @@ use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+const OVERLOAD_TIME: Duration = Duration::from_mins(1);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command that all clients of a crowd repeat.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +29,10 @@ pub(super) enum Work {
     Overwrite(usize),
     /// `SINTERCARD` of two sets with so many members.
     Intersect(usize),
+    /// The same with the sets in two slots.
+    Combine(usize),
+    /// A script without keys that adds so many numbers.
+    Compute(usize),
 }
 
 struct Crowd {
@@ -60,8 +70,13 @@ impl Crowd {
                 let keys = store(target, name, 1, bytes).await?;
                 (command(&[b"SET", keys[0].as_bytes(), &vec![b'y'; bytes]]), ("+OK".to_owned(), 0), keys)
             }
-            Work::Intersect(count) => {
-                let keys = vec![format!("{{{name}}}a"), format!("{{{name}}}b")];
+            Work::Compute(count) => {
+                let script = format!("local sum = 0 for n = 1, {count} do sum = sum + n end return 1");
+                (command(&[b"EVAL", script.as_bytes(), b"0"]), (":1".to_owned(), 0), vec![])
+            }
+            Work::Intersect(count) | Work::Combine(count) => {
+                let tag = if matches!(work, Work::Intersect(_)) { format!("{{{name}}}") } else { name.to_owned() };
+                let keys = vec![format!("{tag}a"), format!("{tag}b")];
                 let members: Vec<String> = (0..count).map(|number| format!("member{number}")).collect();
                 let mut client = RawClient::open(target.addresses[0]).await?;
                 for (key, some) in keys.iter().flat_map(|key| members.chunks(1000).map(move |some| (key, some))) {
@@ -72,7 +87,7 @@ impl Crowd {
                 (with_keys(&[b"SINTERCARD", b"2"], &keys), (format!(":{count}"), 0), keys)
             }
         };
-        let may_be_refused = matches!(work, Work::Build(_) | Work::Intersect(_));
+        let may_be_refused = matches!(work, Work::Build(_) | Work::Intersect(_) | Work::Combine(_) | Work::Compute(_));
         Ok(Self { clients, request, reply, may_be_refused, keys })
     }
 
@@ -86,12 +101,38 @@ impl Crowd {
         let (expected, rest) = &self.reply;
         client.send(&self.request).await?;
         let line = client.read_line().await?;
-        if self.may_be_refused && line.starts_with("-OVERLOADED ") {
+        if self.may_be_refused && is_refusal(&line) {
             return Ok(());
         }
         ensure!(line == *expected, "received {line:?} instead of {expected:?}");
         client.skip(*rest).await
     }
+
+    /// Runs clients that close their connection after [`CLIENT_TIMEOUT`], and try again. Fails if none gets its reply.
+    async fn run_impatiently(&self, target: &Target) -> Result<()> {
+        let end = Instant::now() + OVERLOAD_TIME;
+        let clients = target.addresses.iter().cycle().take(self.clients).map(async |address| {
+            let mut replies = 0;
+            while Instant::now() < end {
+                let mut client = RawClient::open(*address).await?;
+                client.send(&self.request).await?;
+                let Ok(line) = timeout(CLIENT_TIMEOUT, client.read_line()).await else { continue };
+                let (line, (expected, _)) = (line?, &self.reply);
+                ensure!(line == *expected || is_refusal(&line), "received {line:?}");
+                replies += usize::from(line == *expected);
+            }
+            Ok(replies)
+        });
+        let replies: usize = try_join_all(clients).await?.into_iter().sum();
+        println!("    {replies} replies {}", self.reply.0);
+        ensure!(replies > 0, "no client has received {}", self.reply.0);
+        Ok(())
+    }
+}
+
+/// A command that locks keys on a very busy node can also time out for their leases.
+fn is_refusal(reply: &str) -> bool {
+    reply.starts_with("-OVERLOADED ") || reply.starts_with("-UNAVAILABLE not executed: timed out after 2 s")
 }
 
 fn with_keys(start: &[&[u8]], keys: &[String]) -> Vec<u8> {
@@ -100,39 +141,57 @@ fn with_keys(start: &[&[u8]], keys: &[String]) -> Vec<u8> {
 
 /// Runs crowds at once, each given by its number of clients and their work.
 pub(super) async fn run(target: &Target, mix: &[(usize, Work)]) -> Result<()> {
+    run_with(target, mix, None, async |crowd| crowd.run(target).await).await
+}
+
+/// Runs a mix of up to three crowds, which the target's seed chooses together with a CPU limit.
+pub(super) async fn run_random(target: &Target) -> Result<()> {
+    let mut random = StdRng::seed_from_u64(target.seed);
+    let mix: Vec<_> = (0..random.random_range(1..=3)).map(|_| random_crowd(&mut random)).collect();
+    let millicores = [None, Some(250), Some(500), Some(1000)].choose(&mut random).copied().flatten();
+    println!("    seed {}: {mix:?}, {millicores:?} millicores", target.seed);
+    let result = run_with(target, &mix, millicores, async |crowd| crowd.run(target).await).await;
+    result.with_context(|| format!("seed {}", target.seed))
+}
+
+/// Asks for more than ten times the work that the pods can do.
+pub(super) async fn overload(target: &Target) -> Result<()> {
+    let mix = [Work::Intersect(100_000), Work::Combine(20_000), Work::Compute(1_000_000), Work::List(1000)];
+    run_with(target, &mix.map(|work| (150, work)), Some(500), async |crowd| crowd.run_impatiently(target).await).await
+}
+
+async fn run_with(
+    target: &Target,
+    mix: &[(usize, Work)],
+    millicores: Option<u32>,
+    run: impl AsyncFn(&Crowd) -> Result<()>,
+) -> Result<()> {
     let mut crowds = Vec::new();
     for (number, (clients, work)) in mix.iter().enumerate() {
         crowds.push(Crowd::prepare(target, &format!("crowd{number}"), *clients, *work).await?);
     }
-    let (result, kept) = target.measure_kept(try_join_all(crowds.iter().map(|crowd| crowd.run(target)))).await?;
-    result?;
-    ensure!(kept >= 99, "{kept} % of the keys are left");
-    for crowd in crowds.iter().filter(|crowd| !crowd.keys.is_empty()) {
-        delete(target, &crowd.keys).await?;
+    let evictions = Evictions::begin(target).await?;
+    target.cpu_quotas.set(millicores)?;
+    let result = try_join_all(crowds.iter().map(|crowd| run(crowd))).await;
+    target.cpu_quotas.set(None)?;
+    let evicted = evictions.percent(target).await?;
+    let keys: Vec<String> = crowds.into_iter().flat_map(|crowd| crowd.keys).collect();
+    if !keys.is_empty() {
+        delete(target, &keys).await?;
     }
-    Ok(())
-}
-
-/// Runs a mix of up to three crowds for each of the target's seeds.
-pub(super) async fn run_random(target: &Target) -> Result<()> {
-    for seed in target.seeds.clone() {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mix: Vec<_> = (0..random.random_range(1..=3)).map(|_| random_crowd(&mut random)).collect();
-        println!("    seed {seed}: {mix:?}");
-        target.refill(&format!("seed{seed}")).await?;
-        run(target, &mix).await.with_context(|| format!("seed {seed}"))?;
-    }
-    Ok(())
+    result.and(evictions::check(target, evicted, 0.0))
 }
 
 fn random_crowd(random: &mut StdRng) -> (usize, Work) {
     let reply_bytes = random.random_range(100_000..4 * MIB);
     let value_bytes = *[300, 1000, 4000, 20_000].choose(random).unwrap_or(&1000);
-    let (most_clients, work) = match random.random_range(0..5) {
+    let (most_clients, work) = match random.random_range(0..7) {
         0 => (300, Work::Read(reply_bytes / value_bytes, value_bytes)),
         1 => (10, Work::List(random.random_range(1000..20_000))),
         2 => (100, Work::Build(reply_bytes)),
         3 => (100, Work::Overwrite(reply_bytes / 2)),
+        4 => (100, Work::Combine(random.random_range(1000..20_000))),
+        5 => (300, Work::Compute(random.random_range(10_000..1_000_000))),
         _ => (300, Work::Intersect(random.random_range(1000..50_000))),
     };
     (random.random_range(3..=most_clients), work)

@@ -3,6 +3,7 @@
 use super::{
     HOLD_TIME, MIB, PINNED, Target,
     client::{RawClient, command},
+    keys,
 };
 use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
@@ -78,8 +79,8 @@ impl Collection {
     }
 }
 
-async fn delete(target: &Target, key: &[u8]) -> Result<()> {
-    RawClient::open(target.addresses[0]).await?.expect(&command(&[b"DEL", key]), ":1\r\n").await
+async fn delete<const N: usize>(target: &Target, names: [&str; N]) -> Result<()> {
+    keys::delete(target, &names.map(str::to_owned)).await
 }
 
 pub(super) async fn read_whole(target: &Target, collection: Collection) -> Result<()> {
@@ -94,7 +95,7 @@ pub(super) async fn read_whole(target: &Target, collection: Collection) -> Resul
         receive_elements(&mut client, strings).await
     });
     let result = try_join_all(reads).await.map(drop);
-    delete(target, b"huge").await?;
+    delete(target, ["huge"]).await?;
     result
 }
 
@@ -109,16 +110,14 @@ pub(super) async fn combinations(target: &Target) -> Result<()> {
     Collection::SortedSet.build(target, b"scores", HUGE).await?;
     let result =
         send_concurrently(target, 60, b"ZUNIONSTORE union 2 scores missing\r\n", &format!(":{HUGE}\r\n")).await;
-    delete(target, b"scores").await?;
-    result.and(delete(target, b"union").await)
+    result.and(delete(target, ["scores", "union"]).await)
 }
 
 pub(super) async fn copies(target: &Target) -> Result<()> {
     let set = command(&[b"SET", b"original", &vec![b'x'; target.large_value_bytes]]);
     RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
     let result = send_concurrently(target, 60, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
-    delete(target, b"original").await?;
-    result.and(delete(target, b"duplicate").await)
+    result.and(delete(target, ["original", "duplicate"]).await)
 }
 
 /// All clients send the same command, and all must succeed.
@@ -143,7 +142,7 @@ pub(super) async fn unread_replies(target: &Target) -> Result<()> {
     sleep(HOLD_TIME).await;
     let results =
         join_all(clients.into_iter().map(async |mut client| receive_elements(&mut client, 2 * HUGE).await)).await;
-    delete(target, b"unread").await?;
+    delete(target, ["unread"]).await?;
     target.require_served_or_shed(results)
 }
 
@@ -154,7 +153,7 @@ pub(super) async fn endless_growth(target: &Target) -> Result<()> {
         let reply = client.read_line().await?;
         if first >= HUGE && reply.starts_with(TOO_LARGE) {
             println!("    after {first} members: {reply}");
-            return delete(target, b"growing").await;
+            return delete(target, ["growing"]).await;
         }
         ensure!(reply == format!(":{BATCH_SIZE}"), "the reply after {first} members is {reply:?}");
     }
@@ -186,7 +185,7 @@ pub(super) async fn largest_hash(target: &Target) -> Result<()> {
             send_concurrently(target, 30, format!("{copy}\r\n").as_bytes(), refusal).await?;
         }
     }
-    delete(target, b"largest").await
+    delete(target, ["largest"]).await
 }
 
 /// Uses the second cache, because full queues would displace the load's keys.
@@ -266,5 +265,5 @@ pub(super) async fn slow_transaction(target: &Target) -> Result<()> {
     client.expect(queue.as_bytes(), &format!("+OK\r\n{}", "+QUEUED\r\n".repeat(COMMANDS))).await?;
     let count = format!(":{}\r\n", 6 * MIB * b'x'.count_ones() as usize);
     client.expect(b"EXEC\r\n", &format!("*{COMMANDS}\r\n:1\r\n{}", count.repeat(COMMANDS - 1))).await?;
-    delete(target, b"bits").await
+    delete(target, ["bits"]).await
 }

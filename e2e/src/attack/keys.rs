@@ -2,7 +2,8 @@
 
 use super::Target;
 use super::client::{RawClient, command};
-use anyhow::Result;
+use anyhow::{Context, Result};
+use std::sync::atomic::Ordering;
 
 /// Stores `count` values of `size` bytes, spread over the partitions, and returns their keys.
 pub(super) async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result<Vec<String>> {
@@ -14,9 +15,20 @@ pub(super) async fn store(target: &Target, name: &str, count: usize, size: usize
     Ok(keys)
 }
 
-/// Deletes keys, all of which must exist.
+/// Deletes keys, all of which must exist, and records their size.
 pub(super) async fn delete(target: &Target, keys: &[String]) -> Result<()> {
+    let mut client = RawClient::open(target.addresses[0]).await?;
+    let mut bytes = 0;
+    for keys in keys.chunks(1000) {
+        let usages: Vec<u8> = keys.iter().flat_map(|key| command(&[b"MEMORY", b"USAGE", key.as_bytes()])).collect();
+        client.send(&usages).await?;
+        for key in keys {
+            let reply = client.read_line().await?;
+            bytes += reply.trim_start_matches(':').parse::<usize>().with_context(|| format!("{key}: {reply}"))?;
+        }
+    }
+    target.stored_bytes.fetch_max(bytes, Ordering::Relaxed);
     let mut args: Vec<&[u8]> = vec![b"DEL"];
     args.extend(keys.iter().map(String::as_bytes));
-    RawClient::open(target.addresses[0]).await?.expect(&command(&args), &format!(":{}\r\n", keys.len())).await
+    client.expect(&command(&args), &format!(":{}\r\n", keys.len())).await
 }

@@ -33,6 +33,20 @@ pub(super) struct Attack {
     pub(super) run: fn(&Target) -> LocalBoxFuture<'_, Result<()>>,
 }
 
+impl Attack {
+    /// Returns a seed for each of its runs.
+    pub(super) fn seeds(&self, all: &Range<u64>) -> Range<u64> {
+        if self.name == RANDOM { all.clone() } else { 0..1 }
+    }
+
+    /// Under such a limit, a slow machine may fail commands of the checked load.
+    pub(super) fn limits_cpu(&self) -> bool {
+        [RANDOM, OVERLOAD].contains(&self.name)
+    }
+}
+
+const RANDOM: &str = "burst: a random mix";
+const OVERLOAD: &str = "overload: 600 clients time out and retry, with CPU limits";
 const ALL_SUCCEED: &str = "every command succeeds";
 const ALL_DELIVERED: &str = "every PUBLISH succeeds, and every subscriber gets every message";
 const SERVED_OR_SHED: &str = "each client gets its replies when it reads, unless a full node has shed the client";
@@ -344,7 +358,12 @@ pub(super) const ALL: &[Attack] = &[
         outcome: KEYS_KEPT,
         run: |target| bursts::run(target, &[(300, Work::Intersect(100_000))]).boxed_local(),
     },
-    Attack { name: "burst: a random mix", outcome: KEYS_KEPT, run: |target| bursts::run_random(target).boxed_local() },
+    Attack { name: RANDOM, outcome: KEYS_KEPT, run: |target| bursts::run_random(target).boxed_local() },
+    Attack {
+        name: OVERLOAD,
+        outcome: "each kind of slow command gets some replies; 99 % of the keys stay",
+        run: |target| bursts::overload(target).boxed_local(),
+    },
 ];
 
 /// Writes small values and then `bytes` of 1 KiB values, so that the cache evicts. Evicting a small value frees little,

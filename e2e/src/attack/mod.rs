@@ -1,27 +1,31 @@
 //! Runs hostile and misbehaving clients against a cache with little memory, under the checked load.
 //!
-//! An attack passes if it ends with the outcome that it states, no pod restarts, no command of the load fails, and no
-//! acknowledged key is lost or wrong. The attacks run on an empty cache and again on a full one. All keys but the
-//! ballast have `eviction: last`, so both runs expect the same replies, except for [`Target::require_served_or_shed`].
+//! An attack passes if it ends with the outcome that it states, no pod restarts, no command of the load fails, no
+//! acknowledged key is lost or wrong, and [few keys are evicted](evictions). The attacks run on an empty cache and
+//! again on a full one. All keys but the ballast have `eviction: last`, so both runs expect the same replies, except
+//! for [`Target::require_served_or_shed`].
 
 mod bursts;
 mod client;
 mod collections;
+mod evictions;
 mod keys;
 mod kinds;
 mod pubsub;
 
 use crate::load::{Load, Retries};
-use crate::testbed::cache::READY_LIMIT;
+use crate::testbed::cache::{READY_LIMIT, cpu::CpuQuotas};
 use crate::testbed::{Authority, Cache, Kubernetes, operator};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use client::RawClient;
+use evictions::Evictions;
 use kinds::Attack;
 use mizuya_local_kubernetes::Cluster;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::Builder;
@@ -63,8 +67,13 @@ struct Target {
     /// More than the pods can hold.
     fill_bytes: usize,
     fullness: Fullness,
+    /// The `maxMemory` of each pod.
+    max_bytes: usize,
+    /// The most bytes of keys that the current attack has deleted at once.
+    stored_bytes: AtomicUsize,
+    cpu_quotas: CpuQuotas,
     /// For the random attack.
-    seeds: Range<u64>,
+    seed: u64,
 }
 
 impl Target {
@@ -72,25 +81,6 @@ impl Target {
         let mut client = RawClient::open(self.addresses[0]).await?;
         client.expect(b"DBSIZE\r\n", ":").await?;
         Ok(client.read_line().await?.parse()?)
-    }
-
-    async fn count_evictions(&self) -> Result<usize> {
-        let mut client = RawClient::open(self.addresses[0]).await?;
-        client.send(b"INFO stats\r\n").await?;
-        loop {
-            if let Some(count) = client.read_line().await?.strip_prefix("evicted_keys:") {
-                return Ok(count.parse()?);
-            }
-        }
-    }
-
-    /// Runs `work`, and also returns the percentage of the keys that were not evicted meanwhile. Their number doesn't
-    /// tell, because the checked load adds and deletes keys.
-    async fn measure_kept<T>(&self, work: impl Future<Output = T>) -> Result<(T, usize)> {
-        let (keys, before) = (self.count_keys().await?.max(1), self.count_evictions().await?);
-        let result = work.await;
-        let evicted = self.count_evictions().await?.saturating_sub(before);
-        Ok((result, 100 * keys.saturating_sub(evicted) / keys))
     }
 
     /// Writes ballast into a full cache until it evicts, because an attack displaces ballast and deletes its own keys.
@@ -155,7 +145,7 @@ enum Fullness {
 pub enum Selection<'a> {
     /// The attacks whose name contains this text, or one of several that `|` separates.
     Named(&'a str),
-    /// One attack, chosen by this number, on an empty cache only.
+    /// One attack without a CPU limit, chosen by this number, on an empty cache only.
     One(usize),
 }
 
@@ -166,9 +156,10 @@ pub async fn run(memory: &str, selection: Selection<'_>, seeds: Range<u64>) -> R
             kinds::ALL.iter().filter(|attack| only.split('|').any(|part| attack.name.contains(part))).collect()
         }
         Selection::One(number) => {
-            let index = number % kinds::ALL.len();
-            let attack = &kinds::ALL[index];
-            println!("attack {index} of 0 to {}: make attack ONLY=\"{}\"", kinds::ALL.len() - 1, attack.name);
+            let all: Vec<_> = kinds::ALL.iter().filter(|attack| !attack.limits_cpu()).collect();
+            let index = number % all.len();
+            let attack = all[index];
+            println!("attack {index} of 0 to {}: make attack ONLY=\"{}\"", all.len() - 1, attack.name);
             println!("expected: {}", attack.outcome);
             vec![attack]
         }
@@ -240,26 +231,30 @@ async fn attack_all(
         flushed: other.pod_addresses().await?,
         large_value_bytes: if max_bytes >= 512 * MIB { 40 << 20 } else { 9 << 20 },
         fullness: Fullness::Empty,
-        seeds,
+        max_bytes,
+        stored_bytes: AtomicUsize::new(0),
+        cpu_quotas: cache.cpu_quotas().await?,
+        seed: 0,
     };
+    let runs: Vec<_> = attacks.iter().flat_map(|attack| attack.seeds(&seeds).map(|seed| (*attack, seed))).collect();
     let states: &[Fullness] =
         if matches!(selection, Selection::Named(_)) { &[Fullness::Empty, Fullness::Full] } else { &[Fullness::Empty] };
     let mut failed = Vec::new();
     for fullness in states {
         target.fullness = *fullness;
         let title = format!("{fullness:?} pods with {memory}");
-        println!("{title:<64} longest wait  peak memory keys kept   errors  restarts");
-        failed.extend(attack_under_load(&[cache, other], &target, attacks).await?);
+        println!("{title:<64} longest wait  peak memory   evicted    stored   errors  restarts");
+        failed.extend(attack_under_load(&[cache, other], &mut target, &runs).await?);
     }
     if failed.is_empty() {
-        println!("{} passed, 0 failed", attacks.len() * states.len());
+        println!("{} passed, 0 failed", runs.len() * states.len());
         return Ok(());
     }
     bail!("{}", failed.join("\n"))
 }
 
 /// Runs the attacks one after the other on the first cache, while a checked load uses it. Returns the failures.
-async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&Attack]) -> Result<Vec<String>> {
+async fn attack_under_load(caches: &[&Cache; 2], target: &mut Target, runs: &[(&Attack, u64)]) -> Result<Vec<String>> {
     let [cache, _] = caches;
     let fullness = target.fullness;
     if fullness == Fullness::Full {
@@ -269,21 +264,22 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
     load.wait_for_writes(WRITES_AFTER_ATTACK).await?;
     let mut failed = Vec::new();
     let mut restarts = count_restarts(caches).await?;
-    for (number, attack) in attacks.iter().enumerate() {
+    for (number, (attack, seed)) in runs.iter().enumerate() {
+        target.seed = *seed;
         target.refill(&number.to_string()).await.context("can't refill the cache")?;
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
-        let (result, kept) = target.measure_kept(async { run_at_low_priority(attack, target) }).await?;
-        let result = result?;
+        let evictions = Evictions::begin(target).await?;
+        let result = run_at_low_priority(attack, target)?;
         load.wait_for_writes(WRITES_AFTER_ATTACK).await.with_context(|| format!("after: {}", attack.name))?;
         let before = std::mem::replace(&mut restarts, count_restarts(caches).await?);
+        let (evicted, displaced) = (evictions.percent(target).await?, evictions::take_displaced(target));
         println!(
-            "{:<64} {:>9} ms {:>8} MiB {:>7} % {:>8} {:>9}",
+            "{:<64} {:>9} ms {:>8} MiB {evicted:>7.1} % {displaced:>7.1} % {:>8} {:>9}",
             attack.name,
             load.take_longest_downtime().0,
             peak_mebibytes(cache, attack).await?,
-            kept,
             load.errors() - errors,
             restarts - before
         );
@@ -291,6 +287,7 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &Target, attacks: &[&At
             load.take_error_texts().iter().map(|text| format!("the load failed {text}")).collect();
         failures.extend((restarts > before).then(|| format!("{} restarts", restarts - before)));
         failures.extend(result.err().map(|error| format!("expected that {}, but: {error:#}", attack.outcome)));
+        failures.extend(evictions::check(target, evicted, displaced).err().map(|error| error.to_string()));
         for failure in failures {
             println!("    FAILED: {failure}");
             failed.push(format!("{} ({fullness:?}): {failure}", attack.name));

@@ -3,6 +3,7 @@
 pub mod admin;
 mod ballast;
 mod binding;
+pub mod cpu;
 mod crash;
 mod memory;
 pub mod secrets;

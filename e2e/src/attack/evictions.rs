@@ -1,0 +1,49 @@
+//! Checks that an attack evicts no more than the keys that it stores need.
+
+use super::client::RawClient;
+use super::{Fullness, Target};
+use anyhow::{Result, ensure};
+use std::sync::atomic::Ordering;
+
+/// The percentage of the keys that may be evicted beyond that.
+const TOLERATED: f64 = 1.0;
+
+/// Counts evictions. The number of keys doesn't tell, because the checked load adds and deletes keys.
+pub(super) struct Evictions {
+    keys: usize,
+    before: usize,
+}
+
+impl Evictions {
+    pub(super) async fn begin(target: &Target) -> Result<Self> {
+        Ok(Self { keys: target.count_keys().await?.max(1), before: count(target).await? })
+    }
+
+    /// Returns the percentage of the keys that were evicted since the beginning.
+    pub(super) async fn percent(&self, target: &Target) -> Result<f64> {
+        Ok(100.0 * count(target).await?.saturating_sub(self.before) as f64 / self.keys as f64)
+    }
+}
+
+/// Returns the percentage of the keys that the stored keys of the last attack may have displaced.
+pub(super) fn take_displaced(target: &Target) -> f64 {
+    // Three pods with two copies hold half as much again as one. Each copy of a large value may evict for itself.
+    100.0 * 2.0 * target.stored_bytes.swap(0, Ordering::Relaxed) as f64 / (1.5 * target.max_bytes as f64)
+}
+
+/// Fails if an empty cache has evicted at all, or a full one has lost more than was `displaced`. Both are percentages.
+pub(super) fn check(target: &Target, evicted: f64, displaced: f64) -> Result<()> {
+    let most = if target.fullness == Fullness::Full { displaced + TOLERATED } else { 0.0 };
+    ensure!(evicted <= most, "{evicted:.1} % of the keys were evicted, instead of at most {most:.1} %");
+    Ok(())
+}
+
+async fn count(target: &Target) -> Result<usize> {
+    let mut client = RawClient::open(target.addresses[0]).await?;
+    client.send(b"INFO stats\r\n").await?;
+    loop {
+        if let Some(count) = client.read_line().await?.strip_prefix("evicted_keys:") {
+            return Ok(count.parse()?);
+        }
+    }
+}
