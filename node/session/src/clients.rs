@@ -80,6 +80,8 @@ pub(crate) struct Client {
     /// When the client last sent or read anything, in `Millis`. Updated only while the connection holds memory
     /// or closes.
     last_progress: AtomicU64,
+    /// The client has read all replies, and waits for more. That is no stall.
+    awaits_node: AtomicBool,
     pub(crate) gets_pushes: AtomicBool,
     should_move: AtomicBool,
     /// `CLIENT KILL` has selected the connection, or its user was removed.
@@ -106,6 +108,7 @@ impl Client {
             buffered: Default::default(),
             held: AtomicU32::new(0),
             last_progress: AtomicU64::new(now.0),
+            awaits_node: AtomicBool::new(false),
             gets_pushes: AtomicBool::new(false),
             should_move: AtomicBool::new(false),
             is_killed: AtomicBool::new(false),
@@ -175,12 +178,20 @@ impl Client {
     }
 
     /// Publishes the memory that the connection keeps alive. Most connections hold nothing, and don't read the clock.
-    pub(crate) fn set_held(&self, bytes: usize, now: impl FnOnce() -> Millis) {
+    pub(crate) fn set_held(&self, bytes: usize, awaits_node: impl FnOnce() -> bool, now: impl FnOnce() -> Millis) {
         let bytes = if bytes > NEGLIGIBLE_BYTES { u32::try_from(bytes).unwrap_or(u32::MAX) } else { 0 };
-        if bytes > 0 && self.held_bytes() == 0 {
-            self.set_last_progress(now());
+        if bytes > 0 {
+            if self.held_bytes() == 0 || self.awaits_node.load(Ordering::Relaxed) {
+                self.set_last_progress(now());
+            }
+            self.awaits_node.store(awaits_node(), Ordering::Relaxed);
         }
         self.held.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether the client holds memory, and has kept the node waiting for [`Shedding::STALL`].
+    pub(crate) fn is_stalled(&self, now: Millis) -> bool {
+        self.held_bytes() > 0 && !self.awaits_node.load(Ordering::Relaxed) && self.is_quiet_for(Shedding::STALL, now)
     }
 
     /// Records that the client has sent or read something.
@@ -194,7 +205,7 @@ impl Client {
         self.last_progress.store(now.0, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_stalled_for(&self, duration: Duration, now: Millis) -> bool {
+    fn is_quiet_for(&self, duration: Duration, now: Millis) -> bool {
         Millis(self.last_progress.load(Ordering::Relaxed)) + duration <= now
     }
 
@@ -332,9 +343,7 @@ impl Clients {
         let open = self.open.lock();
         let mut candidates: Vec<_> = open
             .values()
-            .filter(|client| {
-                client.held_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled_for(Shedding::STALL, now))
-            })
+            .filter(|client| client.held_bytes() > 0 && (shedding == Shedding::Any || client.is_stalled(now)))
             .map(|client| (client.no_evict.load(Ordering::Relaxed), Reverse(client.held_bytes()), client.id))
             .collect();
         drop(open);
@@ -388,7 +397,7 @@ impl Clients {
 
     /// Whether a client is reading its last replies, after [`Clients::have_finished`].
     pub(crate) fn have_readers(&self, now: Millis) -> bool {
-        self.open.lock().values().any(|client| !client.is_stalled_for(READER_STALL, now))
+        self.open.lock().values().any(|client| !client.is_quiet_for(READER_STALL, now))
     }
 
     /// The busiest clients, by host and user.
@@ -416,7 +425,7 @@ mod tests {
         let clients = Clients::default();
         let add = |id, unread| {
             let client = clients.add(id, socket(Transport::Plain), Millis(0));
-            client.set_held(unread, || Millis(0));
+            client.set_held(unread, || false, || Millis(0));
             client
         };
         let slowest = add(1, 9000);
@@ -433,7 +442,7 @@ mod tests {
         let clients = Clients::default();
         let all = [1, 2, 3].map(|id| clients.add(id, socket(Transport::Plain), Millis(0)));
         for client in &all {
-            client.set_held(client.id as usize * 2000, || Millis(5000));
+            client.set_held(client.id as usize * 2000, || false, || Millis(5000));
         }
         all[2].record_progress(|| Millis(5500));
         let shed = |most, now| clients.select_for_shedding(Shedding::Stalled, most, Millis(now));

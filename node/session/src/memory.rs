@@ -44,8 +44,9 @@ const SENT_SHARE: usize = 8;
 const _: () = assert!(MAX_SENT / SENT_SHARE <= mizuya_cluster::LONG_REQUEST, "no command may follow a long request");
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
-/// Bytes of commands that every connection may hold without a reservation, unless the room is full.
+/// Bytes of commands that every connection may hold without a reservation: normally, and while the room is full.
 pub(crate) const SMALL_COMMAND: usize = 64 << 10;
+const SMALL_COMMAND_WHEN_FULL: usize = 4 << 10;
 /// Bytes of watched keys that every connection may hold without a reservation.
 const SMALL_WATCH: usize = 1 << 10;
 /// How long a client with a reservation may stall. Each 256 KiB that it sends or reads earns another second.
@@ -170,7 +171,7 @@ impl ClientMemory {
     /// Returns the bytes of commands that a connection may hold without a reservation.
     #[inline]
     pub(crate) fn small_input(&self) -> usize {
-        if self.room.is_full() { MAX_SENT_WHEN_FULL } else { SMALL_COMMAND }
+        if self.room.is_full() { SMALL_COMMAND_WHEN_FULL } else { SMALL_COMMAND }
     }
 
     /// Returns the bytes that long reads may take without any room. Stalled clients may keep no more than that, or

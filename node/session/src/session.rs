@@ -33,7 +33,7 @@ mod waits;
 use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
-use mizuya_cluster::{Shedding, effects::LongReply, protocol::origin::RequestId};
+use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -245,8 +245,8 @@ impl Session {
     /// [`SMALL_COMMAND`], until their client stalls in the middle of them.
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
         let mut commands = input_bytes + self.pending_request_bytes();
-        let is_stalled = || self.client.held_bytes() > 0 && self.client.is_stalled_for(Shedding::STALL, self.now());
-        if commands > SMALL_COMMAND && (self.has_unprocessed_input || !self.is_answered() || !is_stalled()) {
+        let is_answered = || self.is_answered() && !self.has_unprocessed_input;
+        if commands > SMALL_COMMAND && !(is_answered() && self.client.is_stalled(self.now())) {
             commands = SMALL_COMMAND;
         }
         commands += self.parser.allocated_bytes();
@@ -254,7 +254,8 @@ impl Session {
         let elsewhere = self.outbox.queue.remote_bytes().min(promised);
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
-        self.client.set_held(bytes, || self.port.backend.clock().now);
+        let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0;
+        self.client.set_held(bytes, awaits_node, || self.port.backend.clock().now);
     }
 
     /// Publishes the number of unwritten reply bytes, and updates this connection's share of the memory of all clients.

@@ -476,6 +476,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("slow_tasks_wait_in_vain", "scenarios::overload::once_a_client_has_given_up_old_slow_tasks_are_refused"),
     // M7: room
     mutant(
+        "costly_replies_ignore_a_full_room",
+        "scenarios::overload::in_a_full_room_costly_commands_run_until_one_has_a_long_reply",
+    ),
+    mutant(
         "unread_replies_exceed_the_room",
         "scenarios::overload::without_room_a_primary_buffers_one_reply_at_a_time_for_a_client_of_another_node",
     ),

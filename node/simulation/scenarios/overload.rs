@@ -209,12 +209,17 @@ fn a_slow_task_does_not_start_after_its_client_has_given_up() {
 
 #[test]
 fn once_a_client_has_given_up_old_slow_tasks_are_refused() {
-    let (mut cluster, [times_out, others @ ..]) = waiting_copies(["a", "b", "c", "d"]);
+    let (mut cluster, [times_out, leaves, others @ ..]) = waiting_copies(["a", "left", "c", "d"]);
+    cluster.close_socket(leaves);
     cluster.run_for(3000);
     cluster.close_socket(times_out);
     let closed = cluster.world.now;
     assert!(others.iter().all(|socket| is_overloaded(&cluster.replies(*socket, 1)[0])));
     assert!(cluster.world.now < closed + 300 && reports_overload(&cluster, "COPY"));
+
+    set_room(&cluster, 0, Allowance::UNLIMITED);
+    cluster.run_for(200);
+    assert_eq!(count_copies(&mut cluster, "left"), 1);
 }
 
 /// A cluster in which a partition's log is full, and its primary has no room.
@@ -282,4 +287,46 @@ fn without_room_a_primary_buffers_one_reply_at_a_time_for_a_client_of_another_no
 
     let replies = cluster.replies(stalled, 3);
     assert_eq!(replies.iter().filter(|reply| reply.is_error()).count(), 0);
+}
+
+#[test]
+fn in_a_full_room_costly_commands_run_until_one_has_a_long_reply() {
+    let (mut cluster, [key, ..]) =
+        with_keys(Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 10));
+    cluster.ask(0, &format!("SADD {key} {}", "x".repeat(100)));
+    set_room(&cluster, 0, Allowance { new_work: 0, ..Allowance::UNLIMITED });
+    let replies = [1, 1, 1000, 1].map(|count| cluster.ask(0, &format!("SRANDMEMBER {key} -{count}")));
+    assert_eq!(replies.each_ref().map(is_overloaded), [false, false, false, true]);
+}
+
+#[test]
+fn a_long_value_that_replaces_another_evicts_nothing() {
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 11);
+    let value = "x".repeat(500_000);
+    let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+    let bytes = |cluster: &Cluster| cluster.nodes.node(primary).unwrap().memory().bytes();
+    for number in 0.. {
+        cluster.ask(primary, &format!("SET {{t}}{number} {}", &value[..if number == 0 { 500_000 } else { 20_000 }]));
+        if bytes(&cluster) > (8 << 20) - 200_000 {
+            break;
+        }
+    }
+    let keys = cluster.ask(primary, "DBSIZE");
+    for command in ["SET {t}0", "SETEX {t}0 60", "PSETEX {t}0 60000", "GETSET {t}0", "MSET {t}0"] {
+        assert!(!cluster.ask(primary, &format!("{command} {value}")).is_error());
+        assert_eq!(cluster.ask(primary, "DBSIZE"), keys, "{command}");
+    }
+}
+
+#[test]
+fn a_client_that_waits_for_the_node_is_not_shed_as_stalled() {
+    let (mut cluster, [_, key, _]) =
+        with_keys(Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 12));
+    set_room(&cluster, 1, Allowance::NONE);
+    let mget = format!("MGET {}", vec![format!("{{{key}}}{}", "x".repeat(50)); 1000].join(" "));
+    let sockets = [0; 60].map(|host| cluster.send_lines(host, &mget));
+    cluster.run_for(1500);
+    cluster.with_sessions(0, |process| assert!(!process.port.shed_clients(Shedding::Stalled)));
+    set_room(&cluster, 1, Allowance::UNLIMITED);
+    assert!(sockets.iter().all(|socket| !cluster.replies(*socket, 1)[0].is_error()));
 }

@@ -1,8 +1,8 @@
 //! Makes a task wait for memory (rule M5, memory of tasks) and for its turn among slow tasks (rule M6, slow lane).
 
-use std::{pin::pin, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use async_lock::SemaphoreGuardArc;
+use async_lock::{Semaphore, SemaphoreGuardArc};
 use mizuya_settings::memory::TASKS;
 use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, entries::MIN_SHARED_VALUE, resp::Reply};
 
@@ -46,7 +46,7 @@ impl Router {
         let since = self.clock().now;
         // Only a few tasks poll. One that has memory doesn't queue, because those with a slot may be waiting for it.
         let queues = stage == Stage::Refusable && self.slot.is_none() && self.memory.amount() == 0;
-        let _slot = if queues { Some(self.wait_for_slot().await?) } else { None };
+        let _slot = if queues { Some(self.wait_for_slot(&self.task_resources.slow_tasks.slots).await?) } else { None };
         while !self.try_reserve(bytes) {
             self.check_wait(stage, since)?;
             self.sleep_until(self.clock() + MEMORY_POLL).await;
@@ -76,14 +76,14 @@ impl Router {
             return Err(ABORTED);
         }
         self.memory.shrink(0);
-        self.slot = Some(self.wait_for_slot().await?);
+        self.slot = Some(self.wait_for_slot(&self.task_resources.slow_tasks.slots).await?);
         Ok(())
     }
 
-    async fn wait_for_slot(&self) -> Result<SemaphoreGuardArc, Reply> {
+    pub(super) async fn wait_for_slot(&self, slots: &Arc<Semaphore>) -> Result<SemaphoreGuardArc, Reply> {
         self.mailbox.lock().is_slow = true;
         let since = self.clock().now;
-        let mut slot = pin!(self.task_resources.slow_tasks.slots.acquire_arc());
+        let mut slot = pin!(slots.acquire_arc());
         loop {
             let acquired = self.until(self.clock() + SLOT_POLL, slot.as_mut()).await;
             self.check_wait(Stage::Refusable, since)?;
@@ -100,7 +100,9 @@ impl Router {
             self.check_client()?;
         }
         let now = self.clock().now;
-        if now < since + self.task_resources.slow_tasks.patience(is_refusable, now) {
+        // A client that has left without waiting would not see the refusal, and could not repeat its write.
+        let can_repeat = is_refusable && self.mailbox.lock().closed.is_none();
+        if now < since + self.task_resources.slow_tasks.patience(can_repeat, now) {
             return Ok(());
         }
         self.task_resources.report.overloaded(&self.command.name.to_uppercase(), now);

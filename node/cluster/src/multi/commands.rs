@@ -23,10 +23,7 @@ use super::{
     router::{CommandResult, Part, Router},
     script,
 };
-use crate::{
-    slow_lane,
-    task_resources::known_scripts::{KnownScript, Locality},
-};
+use crate::task_resources::known_scripts::{KnownScript, Locality};
 
 /// Runs a command such as `RENAME`, `SUNIONSTORE` or `MSETNX` whose keys are in several partitions.
 pub(super) async fn cross_slot(
@@ -104,9 +101,7 @@ pub(super) async fn eval(
         router.begin_slow_work().await?;
     }
     let reply = isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await;
-    if router.script_work > 0 {
-        known.is_slow.store(router.script_work > slow_lane::MAX_WORK, Ordering::Relaxed);
-    }
+    known.is_slow.store(router.has_slow_script, Ordering::Relaxed);
     reply
 }
 

@@ -339,8 +339,9 @@ impl Steps<'_> {
         if self.router.attempt.is_some() && is_slow(bytes) && is_slow(self.measure(keys, b"elements").await?) {
             self.router.exceed(Limit::Time)?;
         }
-        // A script or transaction may have memory already, which it must not give up.
-        if bytes > SLOW_BYTES && work > 0 && self.router.command.id == self.command.id {
+        // A script without isolation can't give up its memory for a wait.
+        let can_wait = self.router.attempt.is_some() || self.router.command.id == self.command.id;
+        if bytes > SLOW_BYTES && work > 0 && can_wait {
             self.router.begin_slow_work().await?;
         }
         self.router.reserve(bytes * COPIES).await?;

@@ -92,8 +92,8 @@ pub(super) struct Router {
     pub(super) memory: Reservation,
     /// Held by a slow task.
     pub(super) slot: Option<SemaphoreGuardArc>,
-    /// Estimated nanoseconds that the last script has computed.
-    pub(super) script_work: usize,
+    /// A script has computed for a whole time slice.
+    pub(super) has_slow_script: bool,
     stepwise: Option<StepwiseOperation>,
     id: RequestId,
     random: u64,
@@ -118,7 +118,7 @@ impl Router {
             permissions,
             memory,
             slot: None,
-            script_work: 0,
+            has_slow_script: false,
             stepwise: None,
             id,
             random,

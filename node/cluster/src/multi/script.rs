@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use async_lock::SemaphoreGuardArc;
 use bytes::Bytes;
 use mizuya_script::{Limits, ReplyUse, ScriptProgress, Suspendable};
 use mizuya_settings::memory::EVAL_SCRIPTS;
@@ -28,7 +29,6 @@ use crate::{
     effects::MAX_WORK_AT_ONCE,
     partitions::pinned::has_found_nothing,
     replica::errors::too_busy,
-    slow_lane,
     task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
@@ -104,18 +104,8 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     let scripts = &task_resources.running_scripts;
     let is_isolated = router.attempt.is_some();
     let started = router.clock();
-    let (slots, max_wait, max_time) = if is_isolated {
-        (&scripts.isolated, MAX_SLOT_WAIT, MAX_ATOMIC_SCRIPT_TIME)
-    } else {
-        // It may wait for other nodes for a minute.
-        router.slot = None;
-        (&scripts.unisolated, MAX_TOTAL_TIME, MAX_TIME)
-    };
-    let Some(_slot) = router.until(started + max_wait, slots.acquire_arc()).await else {
-        router.mailbox.lock().is_slow = true;
-        router.fail(Failure::NotNow);
-        return Err(too_busy());
-    };
+    let max_time = if is_isolated { MAX_ATOMIC_SCRIPT_TIME } else { MAX_TIME };
+    let _slot = wait_for_interpreter(router).await?;
     let slow = (!is_isolated).then(|| scripts.add_slow());
     let mut calls =
         Calls::new(script.into(), database, task_resources.authorize(), &task_resources.default_map, || {
@@ -131,7 +121,6 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         let before = lua.work();
         let progress = lua.resume(input);
         router.mailbox.lock().work += lua.work().saturating_sub(before);
-        router.script_work = lua.work();
         let command = match progress {
             ScriptProgress::Ended(ran) => {
                 if ran.result.is_err() && ran.work >= MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
@@ -146,8 +135,10 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
             ScriptProgress::Paused => None,
             ScriptProgress::Command(args, reply_use) => Some((args, reply_use)),
         };
-        if is_isolated && router.script_work > slow_lane::MAX_WORK {
-            router.begin_slow_work().await?;
+        // A script with many commands mostly waits for other members, so only a long stretch without one counts.
+        if command.is_none() && lua.work() >= before + MAX_WORK_AT_ONCE / 2 {
+            router.has_slow_script = true;
+            if is_isolated { router.begin_slow_work().await? } else { router.check_client()? }
         }
         router.reserve(lua.memory()).await?;
         if router.clock().now >= deadline {
@@ -195,6 +186,22 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         }
         check_killed(slow.as_deref())?;
     }
+}
+
+/// Waits until the node may run one more script.
+async fn wait_for_interpreter(router: &mut Router) -> Result<SemaphoreGuardArc, Reply> {
+    let task_resources = router.task_resources.clone();
+    let scripts = &task_resources.running_scripts;
+    if router.attempt.is_none() {
+        // A script that doesn't compute may wait for other nodes for a minute.
+        router.slot.take_if(|_| !router.has_slow_script);
+        return router.wait_for_slot(&scripts.unisolated).await;
+    }
+    router.until(router.clock() + MAX_SLOT_WAIT, scripts.isolated.acquire_arc()).await.ok_or_else(|| {
+        router.mailbox.lock().is_slow = true;
+        router.fail(Failure::NotNow);
+        too_busy()
+    })
 }
 
 fn check_killed(slow: Option<&SlowScript>) -> Result<(), Reply> {

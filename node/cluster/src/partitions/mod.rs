@@ -411,7 +411,7 @@ impl Partitions {
 
     /// Records that a costly command has made a reply of this many bytes.
     pub(crate) fn count_reply(&self, bytes: usize) {
-        if bytes > MIN_GROWTH && self.room.is_full() {
+        if bytes > MIN_GROWTH && self.room.is_full() && !mutant!("costly_replies_ignore_a_full_room") {
             self.has_filled_room.store(true, Ordering::Relaxed);
         }
     }

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::{
     Envelope, Requests,
     execute::batch::BatchRun,
-    forward::{MAX_HOPS, outcomes::unreadable_reply, table::CommandEntry},
+    forward::{MAX_HOPS, long_replies::LEAST_CREDIT, outcomes::unreadable_reply, table::CommandEntry},
     withdraw::LONG_REQUEST,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     protocol::{
         forward_batch::{ForwardBatch, ReplyBatch},
         message::{Forward, Forwarded, Message},
-        origin::Origin,
+        origin::{Origin, WHOLE_REPLY},
     },
     replica::errors::not_begun,
 };
@@ -25,6 +25,10 @@ impl Requests {
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
         let Forward { id, epoch, hops, partition, wants_near_cache, reply_credit, request, connection, .. } = forward;
         let Forward { options, body, token, .. } = forward;
+        let is_exhausted = cx.shared.partitions.room.is_exhausted();
+        // Replies that are sent unasked would pile up in the outbox. A buffered one holds up its connection's next read.
+        let reply_credit =
+            if is_exhausted && reply_credit != WHOLE_REPLY { reply_credit.min(LEAST_CREDIT) } else { reply_credit };
         let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection };
         let own_epoch = cx.shared.view.routing().epoch;
         if !cx.shared.partitions.has(partition) || matches!(&body, Request::Command(args) if args.is_empty()) {
@@ -53,7 +57,7 @@ impl Requests {
         }
         // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
         let epoch = if request.keeps_order() { epoch } else { 0 };
-        let is_too_long = cx.shared.partitions.room.is_exhausted() && request.body.size() >= LONG_REQUEST;
+        let is_too_long = is_exhausted && request.body.size() >= LONG_REQUEST;
         self.serve_in_order(Envelope { epoch, ..request }, cx);
         if is_too_long && !mutant!("long_forward_waits_without_room") {
             self.return_long(partition, from, id, cx);

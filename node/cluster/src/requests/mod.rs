@@ -412,9 +412,18 @@ impl Requests {
         };
         if hot || fetch_deadline.waits() || batch.unsent.add(&batch.routing, request_id, routed, shared).is_none() {
             self.send_forwards(batch, shared, effects);
-            self.serve_in_order(to_envelope(hot), &mut CallContext::new(shared, clock, random, effects));
+            let cx = &mut CallContext::new(shared, clock, random, effects);
+            return self.serve_and_take_reply(request_id, to_envelope(hot), cx);
         }
         None
+    }
+
+    /// Returns a reply that is ready at once, so that it counts for its connection's limits before the next command.
+    fn serve_and_take_reply(&self, id: RequestId, request: Envelope, cx: &mut CallContext<'_>) -> Option<Reply> {
+        let earlier = cx.effects.replies.len();
+        self.serve_in_order(request, cx);
+        let own = cx.effects.replies[earlier..].iter().position(|(answered, _)| *answered == id)?;
+        Some(cx.effects.replies.remove(earlier + own).1)
     }
 
     /// Submits a task's request. Returns `None` if the reply comes later, as an effect.
@@ -427,10 +436,7 @@ impl Requests {
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
         let request = self.envelope(Origin::Client(request_id), partition, body, cx.clock);
-        let earlier = cx.effects.replies.len();
-        self.serve_in_order(Envelope { options, accepts_long_reply: true, ..request }, cx);
-        let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
-        Some(cx.effects.replies.remove(earlier + own).1)
+        self.serve_and_take_reply(request_id, Envelope { options, accepts_long_reply: true, ..request }, cx)
     }
 
     /// Sends all collected commands.

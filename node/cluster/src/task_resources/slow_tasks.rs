@@ -39,8 +39,8 @@ impl SlowTasks {
     }
 
     /// Returns how long a task may wait.
-    pub(crate) fn patience(&self, is_refusable: bool, now: Millis) -> Duration {
+    pub(crate) fn patience(&self, can_repeat: bool, now: Millis) -> Duration {
         let is_impatient = now.0 < self.impatient_until.load(Ordering::Relaxed) && !mutant!("slow_tasks_wait_in_vain");
-        if is_impatient && is_refusable { MAX_QUEUE_WAIT } else { MAX_WAIT }
+        if is_impatient && can_repeat { MAX_QUEUE_WAIT } else { MAX_WAIT }
     }
 }

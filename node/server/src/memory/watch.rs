@@ -51,8 +51,9 @@ pub(crate) struct Watch {
     /// Resident memory after free memory was last returned. `returned` is the time of that.
     held: u64,
     returned: Millis,
-    /// Bytes in the kernel's socket buffers, and when they were read.
-    sockets: (u64, Millis),
+    /// Bytes in the kernel's socket buffers. `sockets_read` is the time of that reading.
+    socket_bytes: u64,
+    sockets_read: Millis,
     logs: LogLimits,
 }
 
@@ -85,7 +86,8 @@ impl Watch {
             defrag: Defrag::new(),
             held: 0,
             returned: Millis::default(),
-            sockets: Default::default(),
+            socket_bytes: 0,
+            sockets_read: Millis::default(),
             logs: LogLimits::default(),
         }
     }
@@ -137,11 +139,11 @@ impl Watch {
     }
 
     fn socket_bytes(&mut self, resident: u64, now: Millis) -> u64 {
-        let (bytes, read) = self.sockets;
-        if self.headroom.is_short(resident + bytes) || now >= read + SOCKETS_EVERY {
-            self.sockets = (self.cgroups.socket_bytes(), now);
+        if self.headroom.is_short(resident + self.socket_bytes) || now >= self.sockets_read + SOCKETS_EVERY {
+            self.socket_bytes = self.cgroups.socket_bytes();
+            self.sockets_read = now;
         }
-        self.sockets.0
+        self.socket_bytes
     }
 
     /// Resizes the node if the cgroup's limit or the settings have changed.

@@ -69,6 +69,18 @@ mod as_root {
         crowd(&pods, 3, read_2_mb);
         drop(stalled);
         check("unread replies");
+
+        let value = vec![b'x'; 1 << 20];
+        let charged = crowd(&pods, 100, |_, mut client| {
+            let mut write = || {
+                assert!(matches!(client.call(&[b"SETEX", b"long", b"60", &value]), Answer::Line("+OK")));
+                pods.charged_bytes()
+            };
+            (0..3).map(|_| write()).max()
+        });
+        let most = charged.into_iter().flatten().max().unwrap();
+        println!("with its sockets, a pod had at most {} MiB", most >> 20);
+        assert!(most < 256 << 20);
     }
 
     #[test]

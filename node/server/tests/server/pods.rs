@@ -10,7 +10,7 @@ pub const PAGE_BYTES: usize = 1000;
 pub struct Pods {
     /// The first field, so that the processes end before their cgroups are removed.
     processes: Vec<Process>,
-    _cgroups: Vec<Cgroup>,
+    cgroups: Vec<Cgroup>,
     pub network: Network,
 }
 
@@ -29,13 +29,18 @@ impl Pods {
         };
         let processes = (1..).zip(&cgroups).map(|(member, cgroup)| cgroup.start(&settings(member))).collect();
         network.until_settled(1..=count);
-        Self { processes, _cgroups: cgroups, network }
+        Self { processes, cgroups, network }
     }
 
     pub fn three_full() -> Self {
         let pods = Self::start(3);
         crate::memory_limit::write(&mut pods.network.client(1), &["SET", "page"], 0..PAGES, PAGE_BYTES);
         pods
+    }
+
+    /// Returns the most bytes that a pod and its sockets have now.
+    pub fn charged_bytes(&self) -> u64 {
+        self.cgroups.iter().map(Cgroup::charged_bytes).max().unwrap()
     }
 
     pub fn assert_alive(&self) {

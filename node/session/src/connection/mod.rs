@@ -351,10 +351,8 @@ impl Connection {
             return Ok(self.close());
         }
         let is_open = matches!(self.state, State::Open { .. });
-        if (!is_open || self.has_input_ended)
-            && let Some(task) = self.session.waits.blocking_task().filter(|task| task.is_interruptible)
-        {
-            task.interrupt();
+        if !is_open || self.has_input_ended {
+            self.notify_task();
         }
         let has_replied = is_answered && !self.session.outbox.has_output();
         let reads = self.is_reading() && !is_late && (has_replied || self.has_room_for_input());
@@ -397,6 +395,19 @@ impl Connection {
         Ok(Step::Wait(wait))
     }
 
+    /// Tells the task that blocks later commands that the connection is ending.
+    #[cold]
+    fn notify_task(&mut self) {
+        let Some(task) = self.session.waits.blocking_task() else { return };
+        if task.is_interruptible {
+            task.interrupt();
+        }
+        if self.has_input_ended {
+            // Unless the task knows better, the client has closed before it began.
+            task.record_close(Millis(0));
+        }
+    }
+
     /// Whether the client has given up a long read that waits for memory.
     #[cold]
     fn has_left_line(&self, socket: &impl Socket) -> bool {
@@ -409,12 +420,11 @@ impl Connection {
     /// Keeps a connection that waits for memory from being shed as stalled.
     #[cold]
     fn wait_for_memory(&self, wait: &mut Wait, is_held_back: bool, socket: &impl Socket) {
-        let in_line = self.session.outbox.long_reader.as_ref().filter(|reader| reader.is_waiting());
-        if in_line.is_some_and(|reader| reader.is_first()) {
+        if self.session.outbox.long_reader.as_ref().is_some_and(|reader| reader.is_first()) {
             wait.shorten(FIRST_IN_LINE);
         }
         let has_sent_enough = || socket.unread_bytes() >= self.missing_bytes().min(SMALL_COMMAND);
-        if !self.session.outbox.has_output() && (in_line.is_some() || is_held_back && has_sent_enough()) {
+        if !self.session.outbox.has_output() && is_held_back && has_sent_enough() {
             self.session.client.record_progress(|| self.now());
         }
     }

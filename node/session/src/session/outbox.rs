@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Buf;
 use mizuya_store::{
     clock::Millis,
+    entries::MIN_SHARED_VALUE,
     mutant,
     resp::{OutputBuffer, Reply, Sink},
 };
@@ -188,6 +189,7 @@ impl Outbox {
         let in_flight = self.queue.in_flight();
         (in_flight < MAX_IN_FLIGHT_WHEN_FULL || in_flight < MAX_IN_FLIGHT && !memory.in_flight.is_full())
             && unread + self.queue.remote_bytes() < memory.max_unread()
+            && (unread < MIN_SHARED_VALUE || !memory.room.is_exhausted())
             && (unread < MAX_UNREAD_BEFORE_LOGIN || login.is_authenticated())
             && self.queue.request_bytes() < memory.max_sent()
     }

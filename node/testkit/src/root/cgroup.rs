@@ -41,6 +41,8 @@ impl Cgroup {
         for file in ["memory.swappiness", "memory.swap.max"] {
             let _ = fs::write(cgroup.folder.join(file), "0");
         }
+        // Version 1 counts the buffers of sockets only if they have a limit of their own.
+        let _ = fs::write(cgroup.folder.join("memory.kmem.tcp.limit_in_bytes"), "16G");
         cgroup.set_limit(mib);
         cgroup
     }
@@ -54,6 +56,15 @@ impl Cgroup {
 
     pub fn set_limit(&self, mib: u64) {
         self.write(["memory.limit_in_bytes", "memory.max"], mib << 20);
+    }
+
+    /// Returns the bytes of the processes and of their sockets' buffers, whose sum version 2 limits.
+    pub fn charged_bytes(&self) -> u64 {
+        let read = |file: &str| fs::read_to_string(self.folder.join(file)).unwrap_or_default();
+        let statistics = format!("{}sock {}", read("memory.stat"), read("memory.kmem.tcp.usage_in_bytes"));
+        let fields = statistics.lines().filter_map(|line| line.split_once(' '));
+        let charged = fields.filter(|(name, _)| ["rss", "anon", "sock"].contains(name));
+        charged.filter_map(|(_, bytes)| bytes.parse::<u64>().ok()).sum()
     }
 
     /// Writes the one of these files that the cgroup's version has.

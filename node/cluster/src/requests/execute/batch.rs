@@ -103,6 +103,7 @@ impl<'a> BatchRun<'a> {
         let ForwardBatch { options, connection, .. } = *self.batch;
         let is_next = |_: &_| {
             self.queues.can_execute_locally(&self.context.routing, partition)
+                && !self.shared.partitions.room.is_exhausted()
                 || mutant!("batched_command_overtakes_the_primarys_queue")
         };
         let Some(command) = received.command.filter(is_next) else { return false };
@@ -118,9 +119,7 @@ impl<'a> BatchRun<'a> {
             connection,
         };
         let writer = &mut ReplyWriter { sink: &mut self.encoded, protocol: Protocol::Resp3 };
-        if !self.shared.partitions.room.is_exhausted()
-            && try_local_read(self.queues, &self.context, &routed, writer, self.shared)
-        {
+        if try_local_read(self.queues, &self.context, &routed, writer, self.shared) {
             if !self.replies.push_encoded(id, &mut self.encoded, reply_credit) {
                 let reply = std::mem::replace(&mut self.encoded, OutputBuffer::for_peer(SMALL_REPLY));
                 self.shared.outboxes.reply_encoded(origin(), reply, 0, self.effects);

@@ -120,11 +120,16 @@ pub(super) fn execute(
     reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
 }
 
-/// Returns the key of a long `SET`, and as much of its value as exceeds the one that it replaces. Only that needs to be
-/// evicted.
+/// Returns the key of a long `SET` or a relative, and as much of its value as exceeds the one that it replaces. Only
+/// that needs to be evicted.
 #[inline]
 fn added_by_long_set<'a>(routed: RoutedCommand<'a>, cx: &CallContext<'_>) -> Option<[&'a [u8]; 2]> {
-    let (CommandId::Set, [_, key, value, ..]) = (routed.command.id, routed.args) else { return None };
+    let ((CommandId::Set | CommandId::Getset, [_, key, value, ..])
+    | (CommandId::Mset, [_, key, value])
+    | (CommandId::Setex | CommandId::Psetex, [_, key, _, value])) = (routed.command.id, routed.args)
+    else {
+        return None;
+    };
     (value.len() >= LONG_VALUE).then(|| {
         let copy = cx.shared.partitions.lock_to_read(routed.partition);
         let replaced = match copy.store.peek(map_of(routed, cx.shared), *key, cx.now()).map(|entry| entry.value()) {

@@ -15,7 +15,7 @@
 //! client ◀─ 128 KiB ─      ◀── Piece, Piece ─────────           … until all is fetched
 //! ```
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -36,7 +36,8 @@ use crate::{
 };
 
 /// Bounds of the credit for one reply.
-const CREDIT_BYTES: RangeInclusive<i64> = (1 << 10)..=(64 << 10);
+pub(crate) const LEAST_CREDIT: u32 = 1 << 10;
+const MOST_CREDIT: i64 = 64 << 10;
 /// A reply gets the remaining credit divided by this, so that later replies get some too.
 const SHARE: i64 = 1024;
 
@@ -68,8 +69,8 @@ impl ReplyCredits {
 
     /// Reserves the same number of bytes for each of `replies`, and returns that number.
     pub(crate) fn reserve(&mut self, replies: usize) -> u32 {
-        let least = self.capacity.min(*CREDIT_BYTES.start());
-        let credit = ((self.capacity - self.reserved) / SHARE).clamp(least, *CREDIT_BYTES.end());
+        let least = self.capacity.min(LEAST_CREDIT.into());
+        let credit = ((self.capacity - self.reserved) / SHARE).clamp(least, MOST_CREDIT);
         self.reserved += credit * replies as i64;
         credit as u32
     }

@@ -7,7 +7,7 @@
 pub(super) mod batch;
 pub(super) mod fences;
 mod later_commands;
-mod long_replies;
+pub(super) mod long_replies;
 pub(super) mod outcomes;
 pub(super) mod table;
 
