@@ -327,6 +327,13 @@ mod tests {
     }
 
     #[test]
+    fn the_replies_to_the_requests_in_flight_of_a_small_node_fit_into_their_primary() {
+        let memory = ClientMemory::new(MAX_BYTES, Arc::default());
+        memory.in_flight.charge(&mut 0, LIMIT / MIN_SHARED_VALUE * REQUEST_CHARGE);
+        assert!(memory.in_flight.is_full());
+    }
+
+    #[test]
     fn clients_that_stop_in_a_long_command_leave_room_for_others() {
         let memory = Arc::new(ClientMemory::new(MAX_BYTES, Arc::default()));
         let share = || InputReservation::new(&memory, NOW);

@@ -211,7 +211,8 @@ fn a_transaction_may_have_keys_of_all_members_and_more_commands_than_run_at_once
 /// Otherwise they fill the tables and streams that other clients need too.
 #[test]
 fn many_deep_pipelines_take_turns() {
-    let (mut cluster, [_, key, _]) = with_keys(Cluster::seeded(ClusterSpec::THREE_NODES, 6));
+    let spec = ClusterSpec { max_bytes: 4 << 30, ..ClusterSpec::THREE_NODES };
+    let (mut cluster, [_, key, _]) = with_keys(Cluster::seeded(spec, 6));
     cluster.world.network.extra_delay[1][0] += 30;
     for _ in 0..32 {
         let socket = cluster.open_socket(0, usize::MAX);

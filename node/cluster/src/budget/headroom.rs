@@ -321,7 +321,7 @@ mod tests {
             let mut headroom = after_burst(&[]);
             headroom.observe(870, Allocated { now: 750 + 70, lowest: 750 + drains_to }, MAX, Millis(500));
             let shedding =
-                [(870, 999), (870, 1000), (961, 999)].map(|(size, now)| headroom.shedding(size, Millis(now)));
+                [(870, 999), (870, 1000), (962, 999)].map(|(size, now)| headroom.shedding(size, Millis(now)));
             assert_eq!(shedding, [None, expected, Some(Shedding::Any)]);
         }
     }

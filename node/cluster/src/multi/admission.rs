@@ -8,7 +8,7 @@ use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, entries::MI
 
 use super::{
     attempt::Failure,
-    router::{ABORTED, Router},
+    router::{ABORTED, Router, Stage},
 };
 use crate::{
     replica::errors::{given_up, too_busy},
@@ -19,13 +19,6 @@ use crate::{
 const MEMORY_POLL: Duration = Duration::from_millis(5);
 /// How often a task that waits for a slot checks whether it should go on waiting.
 const SLOT_POLL: Duration = Duration::from_millis(100);
-
-/// Whether a task that waits can still fail without any effect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
-    Refusable,
-    Begun,
-}
 
 impl Router {
     /// Waits until the task may hold this many bytes in total. An attempt fails instead of waiting (rule X5, no waiting

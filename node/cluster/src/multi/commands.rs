@@ -101,7 +101,7 @@ pub(super) async fn eval(
         router.begin_slow_work().await?;
     }
     let reply = isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await;
-    known.is_slow.store(router.has_slow_script, Ordering::Relaxed);
+    known.is_slow.store(router.script_slices > 0, Ordering::Relaxed);
     reply
 }
 

@@ -28,7 +28,6 @@ use mizuya_store::{
 use parking_lot::Mutex;
 
 use super::{
-    admission::Stage,
     attempt::{Attempt, Failure, Limit, Read},
     mailbox::{Mailbox, Outgoing, Output, Slot, TaskProgress, WAKE_UP},
 };
@@ -72,6 +71,13 @@ pub(super) struct Part {
     pub(super) args: Vec<Bytes>,
 }
 
+/// Whether a task that waits can still fail without any effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Refusable,
+    Begun,
+}
+
 pub(super) struct Router {
     /// The client's command.
     pub(super) command: &'static Command,
@@ -92,8 +98,8 @@ pub(super) struct Router {
     pub(super) memory: Reservation,
     /// Held by a slow task.
     pub(super) slot: Option<SemaphoreGuardArc>,
-    /// A script has computed for a whole time slice.
-    pub(super) has_slow_script: bool,
+    /// The whole time slices for which a script has computed without a command.
+    pub(super) script_slices: u32,
     stepwise: Option<StepwiseOperation>,
     id: RequestId,
     random: u64,
@@ -118,7 +124,7 @@ impl Router {
             permissions,
             memory,
             slot: None,
-            has_slow_script: false,
+            script_slices: 0,
             stepwise: None,
             id,
             random,

@@ -137,7 +137,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         };
         // A script with many commands mostly waits for other members, so only a long stretch without one counts.
         if command.is_none() && lua.work() >= before + MAX_WORK_AT_ONCE / 2 {
-            router.has_slow_script = true;
+            router.script_slices += 1;
             if is_isolated { router.begin_slow_work().await? } else { router.check_client()? }
         }
         router.reserve(lua.memory()).await?;
@@ -194,7 +194,7 @@ async fn wait_for_interpreter(router: &mut Router) -> Result<SemaphoreGuardArc, 
     let scripts = &task_resources.running_scripts;
     if router.attempt.is_none() {
         // A script that doesn't compute may wait for other nodes for a minute.
-        router.slot.take_if(|_| !router.has_slow_script);
+        router.slot.take_if(|_| router.script_slices == 0);
         return router.wait_for_slot(&scripts.unisolated).await;
     }
     router.until(router.clock() + MAX_SLOT_WAIT, scripts.isolated.acquire_arc()).await.ok_or_else(|| {

@@ -26,7 +26,7 @@ impl Requests {
         let Forward { id, epoch, hops, partition, wants_near_cache, reply_credit, request, connection, .. } = forward;
         let Forward { options, body, token, .. } = forward;
         let is_exhausted = cx.shared.partitions.room.is_exhausted();
-        // Replies that are sent unasked would pile up in the outbox. A buffered one holds up its connection's next read.
+        // Replies that are sent unasked would pile up. A buffered one holds up its connection's next read.
         let reply_credit =
             if is_exhausted && reply_credit != WHOLE_REPLY { reply_credit.min(LEAST_CREDIT) } else { reply_credit };
         let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection };
