@@ -47,9 +47,8 @@ pub struct Effects {
     pub persist: Option<Persist>,
     /// The server must delete the snapshot on the volume (rule S2, writes to the volume).
     pub erase: bool,
-    /// Partitions of the loaded snapshot have started empty. The server must keep that snapshot, with this topology:
-    /// the one that was on the volume, if any (rule U8, reported losses).
-    pub keep_unserved: Option<Arc<Topology>>,
+    /// The server must call [`VolumeApi::take_unserved`](crate::api::VolumeApi::take_unserved).
+    pub has_unserved: bool,
     /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
     /// The server must run this on a thread that serves no client (rule D3, training).

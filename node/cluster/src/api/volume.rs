@@ -1,6 +1,6 @@
 //! Snapshots and the stored topology. The server does the file IO.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use mizuya_store::clock::Clock;
 
@@ -10,6 +10,7 @@ use crate::{
     effects::Effects,
     protocol::snapshot::{Header, Section},
     replica::SnapshotCursor,
+    topology::Topology,
 };
 
 /// A view of a [`Node`], returned by [`Node::volume`].
@@ -82,6 +83,13 @@ impl<'a> VolumeApi<'a> {
     pub fn retire(self, effects: &mut Effects) {
         let due = self.node.control.lock().retire(&self.node.shared);
         self.node.shared.outboxes.reply_all(due, effects);
+    }
+
+    /// Returns a topology with which the server must keep the snapshot on the volume, because partitions of that have
+    /// started empty (rule U8, reported losses). Call this after each [`Self::snapshot_header`] too, because the new
+    /// snapshot may otherwise replace it before [`Effects::has_unserved`] is handled.
+    pub fn take_unserved(self) -> Option<Arc<Topology>> {
+        self.node.control.lock().volume.unserved.take()
     }
 
     /// Begins a snapshot. Returns `None` if no snapshot may be written now.

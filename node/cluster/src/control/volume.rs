@@ -47,6 +47,8 @@ pub(crate) struct Volume {
     /// The state that the previous generation saved on the volume, or the entries that this one kept when it was
     /// declared down.
     pub(crate) saved: SavedState,
+    /// The topology of a loaded snapshot that the server has yet to keep (rule U8, reported losses).
+    pub(crate) unserved: Option<Arc<Topology>>,
     /// This generation is writing its last snapshot, and accepts no further topology.
     pub(super) retired: bool,
 }
@@ -176,7 +178,8 @@ impl Volume {
                 && cx.shared.partitions.lock(saved.partition).loaded().is_some()
         };
         if self.saved.topology.is_some() && self.saved.snapshot.partitions.iter().any(is_unserved) {
-            cx.effects.keep_unserved = self.saved.topology.take();
+            self.unserved = self.saved.topology.take();
+            cx.effects.has_unserved = true;
         }
     }
 
@@ -221,7 +224,8 @@ impl Volume {
             return;
         }
         cx.log(Level::Warn, "the snapshot on the volume belongs to another cluster and is not used");
-        cx.effects.keep_unserved = Some(self.saved.topology.clone().unwrap_or_else(|| Arc::new(topology.clone())));
+        cx.effects.has_unserved = true;
+        self.unserved = Some(self.saved.topology.clone().unwrap_or_else(|| Arc::new(topology.clone())));
         for kept in &snapshot.partitions {
             cx.shared.partitions.change(kept.partition, PartitionCopy::drop_loaded);
         }

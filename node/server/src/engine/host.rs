@@ -91,8 +91,8 @@ impl Host for ServerHost {
             if let Some(topology) = effects.persist {
                 volume.write_topology(topology);
             }
-            if let Some(topology) = effects.keep_unserved {
-                volume.keep_unserved(topology);
+            if effects.has_unserved {
+                volume.keep_unserved();
             }
             if effects.erase {
                 volume.erase_snapshot();

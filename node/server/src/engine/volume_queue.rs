@@ -6,7 +6,7 @@ use std::sync::{
     mpsc::{Receiver, Sender, channel},
 };
 
-use mizuya_cluster::{Persist, topology::Topology};
+use mizuya_cluster::Persist;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -39,8 +39,8 @@ pub(crate) enum SnapshotJob {
     WriteFinal(oneshot::Sender<()>),
     /// Remove the snapshot (rule S2, writes to the volume).
     Erase,
-    /// Keep the snapshot that was loaded with this topology, which the next one would replace.
-    KeepUnserved(Arc<Topology>),
+    /// Keep the snapshot that was loaded and not served, which the next one would replace.
+    KeepUnserved,
 }
 
 /// The receiving side, for the threads of `volume`.
@@ -66,8 +66,8 @@ impl VolumeQueue {
         let _ = self.snapshots.send(SnapshotJob::Erase);
     }
 
-    pub(super) fn keep_unserved(&self, topology: Arc<Topology>) {
-        let _ = self.snapshots.send(SnapshotJob::KeepUnserved(topology));
+    pub(super) fn keep_unserved(&self) {
+        let _ = self.snapshots.send(SnapshotJob::KeepUnserved);
     }
 
     /// Whether the final snapshot is waiting. A periodic one must then give way, or the grace period would have to

@@ -338,10 +338,8 @@ impl SnapshotWriter {
             let again = match job {
                 SnapshotJob::Erase => (!self.erase(&engine)).then_some(SnapshotJob::Erase),
                 SnapshotJob::Write => (!self.write(&engine, queue, Occasion::Periodic)).then_some(SnapshotJob::Write),
-                SnapshotJob::KeepUnserved(topology) => {
-                    if let Err(error) = unserved::keep(self.folder.path(), &topology) {
-                        tracing::error!("cannot keep the snapshot that was not served: {error}");
-                    }
+                SnapshotJob::KeepUnserved => {
+                    self.keep_unserved(&engine);
                     None
                 }
                 SnapshotJob::WriteFinal(done) => {
@@ -352,6 +350,14 @@ impl SnapshotWriter {
             };
             let pause = RETRY_SNAPSHOT_AFTER.max(began.elapsed() * RETRY_SNAPSHOT_FACTOR);
             failed = again.map(|job| (job, pause));
+        }
+    }
+
+    fn keep_unserved(&self, engine: &Engine) {
+        if let Some(topology) = engine.node().volume().take_unserved()
+            && let Err(error) = unserved::keep(self.folder.path(), &topology)
+        {
+            tracing::error!("cannot keep the snapshot that was not served: {error}");
         }
     }
 
@@ -381,6 +387,7 @@ impl SnapshotWriter {
         let clock = engine.clock();
         let folder = self.folder.path();
         let Some(sections) = sections(node, clock) else { return true };
+        self.keep_unserved(engine);
         let is_cancelled = || engine.poison().is_set() || occasion == Occasion::Periodic && queue.is_stopping();
         let sections = sections.take_while(|_| !is_cancelled());
         match self.folder.claim().and_then(|()| snapshot_file::write(folder, &self.keys, sections, clock)) {
