@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn stalled_clients_are_shed_only_if_the_room_stays_full() {
         for (drains_to, expected) in [(40, None), (70, Some(Shedding::Stalled))] {
-            let mut headroom = after_burst(&[]);
+            let mut headroom = after_burst(&[70]);
             headroom.observe(870, Allocated { now: 750 + 70, lowest: 750 + drains_to }, MAX, Millis(500));
             let shedding =
                 [(870, 999), (870, 1000), (962, 999)].map(|(size, now)| headroom.shedding(size, Millis(now)));

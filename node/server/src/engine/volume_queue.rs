@@ -1,7 +1,6 @@
 //! The queue of writes to the volume. The threads of `volume` consume it, so that no other thread blocks on the disk.
 
 use std::sync::{
-    Arc,
     atomic::{AtomicBool, Ordering},
     mpsc::{Receiver, Sender, channel},
 };
