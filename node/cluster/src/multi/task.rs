@@ -199,7 +199,8 @@ impl Task {
 
     /// Lets a slow read end, because nobody can receive its reply.
     pub fn discard_reply(&self) {
-        if self.command.access == Access::Read && !self.is_script {
+        // The row of `EXEC` is that of a read, whatever the transaction does.
+        if self.command.access == Access::Read && !self.is_script && self.command.id != CommandId::Exec {
             self.mailbox.lock().closed = Some(Millis(u64::MAX));
         }
     }
