@@ -8,7 +8,11 @@
 //! | [`lookup_write`](CommandCall::lookup_write) | no | yes |
 //! | [`lookup_no_touch`](CommandCall::lookup_no_touch) | yes | no |
 
-use std::{cell::OnceCell, collections::BTreeSet, ops::Range};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use bytes::Bytes;
 use mizuya_settings::KeyRule;
@@ -363,9 +367,8 @@ impl<'a> CommandCall<'a, '_> {
             check_elements_at_once(Elements::new(&edits).count_edits())?;
         }
         check_bytes_at_once(edits.len())?;
-        let is_long = old.map_or(0, |old| old.size) + edits.len() > self.context.max_collection;
-        // A collection above the limit may still shrink.
-        if is_long && Elements::new(&edits).next().is_some() {
+        let size = old.map_or(0, |old| old.size);
+        if size + edits.len() > self.context.max_collection && self.grows_too_large(key, old, &edits) {
             return Err(errors::collection_too_large(self.context.max_collection));
         }
         let expires = match old {
@@ -383,6 +386,19 @@ impl<'a> CommandCall<'a, '_> {
         let base = old.map(|old| old.version);
         self.edit_until(key, CollectionEdit { kind, base, elements: edits.into() }, expires);
         Ok(())
+    }
+
+    /// Whether edits take a collection beyond its limit. One that is above the limit may still shrink.
+    #[cold]
+    fn grows_too_large(&self, key: &'a [u8], old: Option<CollectionState>, edits: &[u8]) -> bool {
+        let stored = old.and_then(|_| self.store.peek(self.map, key, self.now())).map(|entry| entry.value());
+        let mut replaced = BTreeMap::new();
+        if let Some(Value::Collection(elements)) = stored {
+            let formers = Elements::new(edits).filter_map(|new| elements.in_place_of(&new));
+            replaced.extend(formers.map(|former| ((former.name, former.rank), former.size())));
+        }
+        let growth = Elements::new(edits).map(|new| new.size()).sum::<usize>().saturating_sub(replaced.values().sum());
+        growth > 0 && old.map_or(0, |old| old.size) + growth > self.context.max_collection
     }
 
     /// Requests an edit with this deadline, bypassing the size limits and the rules' TTLs.

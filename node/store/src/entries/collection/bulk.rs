@@ -67,7 +67,8 @@ impl<'a> Sorted<'a> {
         for &(key, start) in &self.index {
             let Some(element) = element_at(self.packed, start).map(&stored) else { continue };
             if page.length > 0 && packed.len() + element.size() > FILLED_BYTES && may_split(last, key) {
-                pages.push(Page { elements: packed.clone().into(), ..page });
+                let elements = if packed.len() > MAX_PAGE { std::mem::take(&mut packed) } else { packed.clone() };
+                pages.push(Page { elements: elements.into_boxed_slice().into(), ..page });
                 page = Page { first_hash: key, ..Page::default() };
                 packed.clear();
             }

@@ -42,6 +42,32 @@ impl Page {
         Elements::new(&self.elements)
     }
 
+    /// Returns the elements with `element` in the place of the bytes in `replaced`, if they are too long for one page.
+    pub(super) fn overflow<'a>(&'a self, replaced: Range<usize>, element: Element<'a>) -> Option<Vec<Element<'a>>> {
+        let [before, after] = [&self.elements[..replaced.start], &self.elements[replaced.end..]];
+        (before.len() + element.size() + after.len() > MAX_PAGE)
+            .then(|| Elements::new(before).chain([element]).chain(Elements::new(after)).collect())
+    }
+
+    /// Distributes the [overflow](Self::overflow) over pages. Its elements are sorted by keys, and equal keys stay
+    /// together. An element that is longer than a page gets its own, so that no change of another one copies it.
+    pub(super) fn cut(&self, sorted: &[(u64, Element<'_>)]) -> Vec<Self> {
+        let is_long = |(_, element): &(u64, Element<'_>)| element.size() > MAX_PAGE;
+        let middle = if sorted.iter().any(is_long) { 0 } else { sorted[sorted.len() / 2].0 };
+        let parts =
+            sorted.chunk_by(|a, b| a.0 == b.0 || (a.0 < middle) == (b.0 < middle) && !is_long(a) && !is_long(b));
+        let to_page = |(number, part): (usize, &[(u64, Element<'_>)])| {
+            let first_hash = if number == 0 { self.first_hash } else { part[0].0 };
+            match part {
+                [(_, only)] if self.length == 1 && self.elements.as_ptr_range().contains(&only.name.as_ptr()) => {
+                    Self { first_hash, ..self.clone() }
+                }
+                _ => Self::new(first_hash, part.iter().map(|(_, element)| *element)),
+            }
+        };
+        parts.enumerate().map(to_page).collect()
+    }
+
     fn bytes(&self) -> usize {
         PAGE_OVERHEAD + allocated_size(self.elements.len()) as usize
     }
@@ -327,13 +353,22 @@ impl PageTree {
     }
 
     pub(super) fn replace(&mut self, number: u32, new: Page) {
-        self.put(number, new, Fate::Stays);
+        let mut bytes = self.bytes + new.bytes();
+        self.change(number, |page| {
+            bytes -= page.bytes();
+            *page = new;
+            Fate::Stays
+        });
+        self.bytes = bytes;
     }
 
-    /// Replaces a page by two.
-    pub(super) fn split(&mut self, number: u32, first: Page, second: Page) {
-        self.bytes += second.bytes();
-        self.put(number, first, Fate::IsFollowedBy(Node::Leaf(second)));
+    /// Replaces a page by one or more.
+    pub(super) fn split(&mut self, number: u32, mut pages: Vec<Page>) {
+        for next in pages.drain(1..).rev() {
+            self.bytes += next.bytes();
+            self.change(number, |_| Fate::IsFollowedBy(Node::Leaf(next)));
+        }
+        self.replace(number, pages.swap_remove(0));
     }
 
     /// Replaces a page by a shorter one, and merges the result with a neighbour if both are short.
@@ -357,16 +392,6 @@ impl PageTree {
         self.bytes -= second.bytes();
         self.change(number + 1, |_| Fate::IsRemoved);
         self.replace(number, joined);
-    }
-
-    fn put(&mut self, number: u32, new: Page, fate: Fate) {
-        let mut bytes = self.bytes + new.bytes();
-        self.change(number, |page| {
-            bytes -= page.bytes();
-            *page = new;
-            fate
-        });
-        self.bytes = bytes;
     }
 
     fn change(&mut self, number: u32, change: impl FnOnce(&mut Page) -> Fate) {

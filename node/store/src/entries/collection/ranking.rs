@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::{
     elements::{Element, spliced},
-    pages::{Found, MAX_PAGE, Page, PageTree},
+    pages::{Found, Page, PageTree},
 };
 
 #[derive(Clone, Debug, Default)]
@@ -38,12 +38,11 @@ impl Ranking {
             None => end..end,
         };
         let length = page.length + u32::from(replaced.is_empty());
-        let new = Page { first_hash: 0, length, elements: spliced(&page.elements, replaced, Some(element)) };
-        if new.elements.len() <= MAX_PAGE || length == 1 {
-            return self.pages.replace(before.pages, new);
+        if let Some(all) = page.overflow(replaced.clone(), element) {
+            return self.pages.split(before.pages, page.cut(&(0..).zip(all).collect::<Vec<_>>()));
         }
-        let half = length as usize / 2;
-        self.pages.split(before.pages, Page::new(0, new.iter().take(half)), Page::new(0, new.iter().skip(half)));
+        let new = Page { first_hash: 0, length, elements: spliced(&page.elements, replaced, Some(element)) };
+        self.pages.replace(before.pages, new);
     }
 
     /// Removes the element with this rank and name.

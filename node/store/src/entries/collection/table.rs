@@ -6,7 +6,7 @@
 
 use super::{
     elements::{Element, spliced},
-    pages::{Found, MAX_PAGE, Page, PageTree},
+    pages::{Found, Page, PageTree},
 };
 use crate::entries::HashOrder;
 
@@ -34,11 +34,14 @@ impl ElementTable {
         let former_rank = found.as_ref().and_then(|(_, former)| former.rank);
         let length = page.length + u32::from(found.is_none());
         let end = page.elements.len();
-        let elements = spliced(&page.elements, found.map_or(end..end, |(range, _)| range), Some(element));
-        let new = Page { first_hash: page.first_hash, length, elements };
-        match self.halves(&new) {
-            Some((first, second)) => self.pages.split(before.pages, first, second),
-            None => self.pages.replace(before.pages, new),
+        let replaced = found.map_or(end..end, |(range, _)| range);
+        if let Some(all) = page.overflow(replaced.clone(), element) {
+            let mut sorted: Vec<_> = all.into_iter().map(|it| (self.order.position(it.name), it)).collect();
+            sorted.sort_by_key(|(hash, _)| *hash);
+            self.pages.split(before.pages, page.cut(&sorted));
+        } else {
+            let elements = spliced(&page.elements, replaced, Some(element));
+            self.pages.replace(before.pages, Page { first_hash: page.first_hash, length, elements });
         }
         former_rank
     }
@@ -50,20 +53,6 @@ impl ElementTable {
         let elements = spliced(&page.elements, range, None);
         self.pages.shrink(before.pages, Page { first_hash: page.first_hash, length: page.length - 1, elements });
         rank
-    }
-
-    /// Splits a page that is too long at its median hash. Returns `None` if the page fits, or if no hash is lower.
-    fn halves(&self, page: &Page) -> Option<(Page, Page)> {
-        if page.elements.len() <= MAX_PAGE {
-            return None;
-        }
-        let mut sorted: Vec<_> = page.iter().map(|element| (self.order.position(element.name), element)).collect();
-        sorted.sort_by_key(|(hash, _)| *hash);
-        let (middle, _) = sorted[sorted.len() / 2];
-        let (low, high) = sorted.split_at(sorted.partition_point(|(hash, _)| *hash < middle));
-        let half =
-            |first_hash, part: &[(u64, Element<'_>)]| Page::new(first_hash, part.iter().map(|(_, element)| *element));
-        (!low.is_empty()).then(|| (half(page.first_hash, low), half(middle, high)))
     }
 
     /// Visits the elements from a hash on, up to the end of the page in which `visit` returns false. Returns the hash

@@ -193,6 +193,26 @@ proptest! {
 }
 
 #[test]
+fn a_change_never_copies_another_long_element() {
+    for kind in [Kind::Hash, Kind::List] {
+        let mut tested = Tested::new(kind);
+        let long_address =
+            |tested: &Tested| tested.view().elements().find(|it| it.data.len() > 2000).unwrap().data.as_ptr();
+        let first = [tested.change(0, 100, 10, true), tested.change(1, 200, 5000, true)].concat();
+        tested.edit(&first);
+        let address = long_address(&tested);
+        for is_put in [true, false] {
+            for name in 2..100 {
+                let edit = tested.change(name, u64::from(name) * 4 + 1, 10, is_put);
+                tested.edit(&edit);
+                assert_eq!(long_address(&tested), address);
+            }
+            tested.check();
+        }
+    }
+}
+
+#[test]
 fn a_small_hash_needs_few_bytes() {
     let mut tested = Tested::new(Kind::Hash);
     let mut edits = Vec::new();

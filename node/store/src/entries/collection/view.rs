@@ -88,6 +88,14 @@ impl<'a> CollectionView<'a> {
         candidates.find(|element| element.is_named(name)).filter(|element| element.is_live(self.now))
     }
 
+    /// The element that `new` would replace.
+    pub fn in_place_of(self, new: &Element<'_>) -> Option<Element<'a>> {
+        if self.kind != Kind::List {
+            return self.get(new.name);
+        }
+        self.elements_from(self.count(|item| item.rank < new.rank)).next().filter(|item| item.rank == new.rank)
+    }
+
     /// Returns the value of a field or item, which must come from this view. A long value is shared instead of copied.
     pub fn value_of(self, element: &Element<'a>) -> Bytes {
         match self.stored {
