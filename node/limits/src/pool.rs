@@ -7,7 +7,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, AtomicUsize, Ordering},
+    atomic::{AtomicUsize, Ordering},
 };
 
 use async_lock::{Mutex, MutexGuardArc};
@@ -20,7 +20,6 @@ pub struct Pool(Arc<State>);
 #[derive(Default)]
 struct State {
     reserved: AtomicUsize,
-    releases: AtomicU64,
     overdraft: Arc<Mutex<()>>,
 }
 
@@ -40,11 +39,6 @@ impl Pool {
     /// Returns the sum of the reservations, without what an overdraft covers.
     pub fn reserved(&self) -> usize {
         self.0.reserved.load(Ordering::Relaxed)
-    }
-
-    /// Returns how often a reservation has shrunk, by which a waiter sees that others make progress.
-    pub fn releases(&self) -> u64 {
-        self.0.releases.load(Ordering::Relaxed)
     }
 
     /// Returns a reservation of 0.
@@ -117,10 +111,10 @@ impl Reservation {
     /// Shrinks to `amount` and ends the overdraft, unless more than the reserved amount is still needed.
     pub fn shrink(&mut self, amount: usize) {
         let Some(less) = self.amount.checked_sub(amount) else { return };
-        if self.overdraft.take().is_some() || less > 0 {
+        self.overdraft = None;
+        if less > 0 {
             self.amount = amount;
             self.pool.0.reserved.fetch_sub(less, Ordering::Relaxed);
-            self.pool.0.releases.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -147,6 +141,6 @@ mod tests {
         drop(a);
         assert!(b.try_grow(3, 4) && c.try_grow(1, 4) && c.try_overdraw());
         drop((b, c));
-        assert_eq!((pool.reserved(), pool.releases()), (0, 3));
+        assert_eq!(pool.reserved(), 0);
     }
 }

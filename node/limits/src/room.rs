@@ -7,8 +7,18 @@
 //!
 //! Freed memory may be of no use for another size or thread. So until the next measurement, it makes up only for what
 //! was allocated since the last one.
+//!
+//! Counting afterwards is too late for a block of the size of a value. Such a block is [claimed](Room::claim) first.
 
-use std::sync::atomic::{AtomicIsize, Ordering::Relaxed};
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicIsize, AtomicUsize, Ordering::Relaxed},
+};
+
+use crate::{Pool, Reservation};
+
+/// Bytes from which a block needs a [`Claim`].
+pub const LARGE_BLOCK: usize = 1 << 20;
 
 static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
 /// The bytes by which [`ALLOCATED`] exceeds its minimum since the last measurement.
@@ -42,23 +52,48 @@ pub struct Allowance {
     pub new_work: i64,
     /// Until it [is exhausted](Room::is_exhausted). This is more, so that work which has begun can end.
     pub begun_work: i64,
+    /// The resident size, not a growth, up to which a [claim](Room::claim) may take the process.
+    pub ceiling: usize,
 }
 
 impl Allowance {
-    pub const NONE: Self = Self { new_work: 0, begun_work: 0 };
-    pub const UNLIMITED: Self = Self { new_work: i64::MAX, begun_work: i64::MAX };
+    pub const NONE: Self = Self { new_work: 0, begun_work: 0, ceiling: 0 };
+    pub const UNLIMITED: Self = Self { new_work: i64::MAX, begun_work: i64::MAX, ceiling: usize::MAX };
 }
 
 /// The growth at which a node holds work back.
-#[derive(Debug)]
 pub struct Room {
     full_at: AtomicIsize,
     exhausted_at: AtomicIsize,
+    ceiling: AtomicUsize,
+    claims: Pool,
+    largest_claim: AtomicUsize,
+    resident: OnceLock<fn() -> u64>,
+}
+
+/// The right to allocate a block. Keep it until the block is written, because only then can it be measured.
+#[must_use]
+pub struct Claim(#[expect(dead_code, reason = "only dropped")] Option<Reservation>);
+
+/// The bytes of [claims](Room::claim).
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Claimed {
+    pub now: u64,
+    /// The largest one since the previous [`Room::measure_claims`].
+    pub largest: u64,
 }
 
 impl Default for Room {
     fn default() -> Self {
-        Self { full_at: AtomicIsize::new(isize::MAX), exhausted_at: AtomicIsize::new(isize::MAX) }
+        let [full_at, exhausted_at] = [isize::MAX; 2].map(AtomicIsize::new);
+        Self {
+            full_at,
+            exhausted_at,
+            ceiling: usize::MAX.into(),
+            claims: Pool::default(),
+            largest_claim: 0.into(),
+            resident: OnceLock::new(),
+        }
     }
 }
 
@@ -66,17 +101,53 @@ impl Room {
     pub fn set(&self, allowance: Allowance) {
         self.full_at.store(allowance.new_work as isize, Relaxed);
         self.exhausted_at.store(allowance.begun_work as isize, Relaxed);
+        self.ceiling.store(allowance.ceiling, Relaxed);
+    }
+
+    /// Sets how a claim reads the resident size. The last measurement would miss a block that was being written.
+    pub fn read_resident_with(&self, resident: fn() -> u64) {
+        self.resident.get_or_init(|| resident);
+    }
+
+    /// Returns `None` if the process may not survive a block of this size, besides the others that are claimed.
+    #[inline]
+    pub fn claim(&self, bytes: usize) -> Option<Claim> {
+        if bytes < LARGE_BLOCK {
+            return Some(Claim(None));
+        }
+        let reservation = self.claims.reserve(bytes, self.below_ceiling())?;
+        self.largest_claim.fetch_max(bytes, Relaxed);
+        Some(Claim(Some(reservation)))
+    }
+
+    /// Whether a [claim](Room::claim) would succeed.
+    #[inline]
+    pub fn fits(&self, bytes: usize) -> bool {
+        bytes < LARGE_BLOCK || bytes <= self.unclaimed()
+    }
+
+    pub fn measure_claims(&self) -> Claimed {
+        Claimed { now: self.claims.reserved() as u64, largest: self.largest_claim.swap(0, Relaxed) as u64 }
+    }
+
+    /// Returns the most bytes that can be claimed.
+    pub fn unclaimed(&self) -> usize {
+        self.below_ceiling().saturating_sub(self.claims.reserved())
+    }
+
+    fn below_ceiling(&self) -> usize {
+        self.ceiling.load(Relaxed).saturating_sub(self.resident.get().map_or(0, |resident| resident() as usize))
     }
 
     /// Returns the bytes that are left until the room is full.
     pub fn free(&self) -> usize {
-        self.full_at.load(Relaxed).saturating_sub(GROWTH.load(Relaxed)).max(0) as usize
+        left(&self.full_at)
     }
 
     /// Returns the bytes that are left until the room is exhausted.
     #[inline]
     pub fn spare(&self) -> usize {
-        self.exhausted_at.load(Relaxed).saturating_sub(GROWTH.load(Relaxed)).max(0) as usize
+        left(&self.exhausted_at)
     }
 
     /// Whether clients have to wait before they send or ask for much.
@@ -92,6 +163,11 @@ impl Room {
     }
 }
 
+#[inline]
+fn left(threshold: &AtomicIsize) -> usize {
+    threshold.load(Relaxed).saturating_sub(GROWTH.load(Relaxed)).max(0) as usize
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -101,7 +177,7 @@ mod tests {
         let room = Room::default();
         count_allocation(500);
         assert!(!room.is_full());
-        room.set(Allowance { new_work: 100, begun_work: 200 });
+        room.set(Allowance { new_work: 100, begun_work: 200, ..Allowance::NONE });
         Allocated::measure();
         let states = [-30, 130, 100, -150].map(|bytes| {
             count_allocation(bytes);
@@ -110,5 +186,18 @@ mod tests {
         assert_eq!(states, [(100, false, false), (0, true, false), (0, true, true), (20, false, false)]);
         let Allocated { now, lowest } = Allocated::measure();
         assert_eq!((now, lowest, Allocated::measure().lowest), (550, 470, 550));
+    }
+
+    #[test]
+    fn claims_share_their_allowance_and_a_small_block_needs_none() {
+        let room = Room::default();
+        room.read_resident_with(|| 7 * LARGE_BLOCK as u64);
+        room.set(Allowance { ceiling: 10 * LARGE_BLOCK, ..Allowance::NONE });
+        let first = room.claim(2 * LARGE_BLOCK);
+        assert!(first.is_some() && room.claim(2 * LARGE_BLOCK).is_none() && room.fits(LARGE_BLOCK));
+        drop(first);
+        assert!(room.fits(3 * LARGE_BLOCK));
+        room.set(Allowance::NONE);
+        assert!(room.claim(LARGE_BLOCK - 1).is_some() && !room.fits(LARGE_BLOCK));
     }
 }

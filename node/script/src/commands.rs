@@ -9,7 +9,10 @@
 
 use std::{cell::Cell, ffi::c_int, ptr::NonNull, rc::Rc};
 
-use mizuya_store::{commands::Args, resp::Reply};
+use mizuya_store::{
+    commands::{Args, request::size_of_args},
+    resp::Reply,
+};
 use mlua::{FromLuaMulti, Function, Lua, MultiValue, Value, ffi, state::RawLua};
 use smallvec::SmallVec;
 
@@ -30,13 +33,15 @@ pub(crate) type Execute<'a> = dyn FnMut(&Args<'_>, ReplyUse) -> Result<Reply, Re
 
 pub(crate) struct Commands {
     pub(crate) conversion: Conversion,
+    /// The bytes of the current run's `ARGV`, which a command may take whatever the limit of the script's heap.
+    pub(crate) argument_bytes: Cell<usize>,
     /// Set only within [`Self::serve`], and taken out while it is called.
     execute: Cell<Option<NonNull<Execute<'static>>>>,
 }
 
 impl Commands {
     pub(crate) fn new(conversion: Conversion) -> Self {
-        Self { conversion, execute: Cell::new(None) }
+        Self { conversion, argument_bytes: Cell::new(0), execute: Cell::new(None) }
     }
 
     /// Creates the Lua function that executes a command. It returns the reply, and whether that is an error.
@@ -68,7 +73,7 @@ impl Commands {
         let mut args = SmallVec::new();
         let reply = if arguments.read(&mut digits, &mut args) {
             // A script can pass the same long string thousands of times.
-            watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
+            watch.check_output(size_of_args(&args).saturating_sub(self.argument_bytes.get()) / 2)?;
             self.execute(&args, reply_use).map_err(|reason| watch.stop(reason))?
         } else {
             Reply::error("ERR Lua redis lib command arguments must be strings or integers")

@@ -32,7 +32,7 @@ use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use hashbrown::HashMap;
 use mizuya_store::{
-    commands::Args,
+    commands::{Args, request::size_of_args},
     resp::{Protocol, Reply},
 };
 use mlua::{Function, Lua, LuaOptions, StdLib, Value};
@@ -61,6 +61,8 @@ const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
 /// Limits for compiling a script without running it.
 const COMPILE_LIMITS: Limits =
     Limits { time: Duration::from_millis(100), overtime_until: Duration::ZERO, memory: MAX_KEPT_BYTES };
+/// How often a script's source is copied when it is compiled: for Lua, and as the key of the result.
+pub const SOURCE_COPIES: usize = 2;
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// Returns the SHA-1 by which `EVALSHA` calls a script.
@@ -222,6 +224,7 @@ impl Interpreter {
         let keys = self.commands.conversion.strings(&self.lua, call.keys)?;
         let args = self.commands.conversion.strings(&self.lua, call.args)?;
         self.commands.conversion.protocol.set(Protocol::Resp2);
+        self.commands.argument_bytes.set(size_of_args(call.args));
         self.json.reset();
         let script = match self.compile(call.text)? {
             Ok(script) => script,

@@ -17,7 +17,7 @@ use std::{
 
 use libmimalloc_sys::{mi_free, mi_malloc, mi_zalloc};
 use mimalloc::MiMalloc;
-use mizuya_limits::{Room, count_allocation};
+use mizuya_limits::{LARGE_BLOCK, Room, count_allocation};
 use nix::libc::{MADV_DONTNEED, madvise};
 
 /// All sizes are multiples of this. `mi_malloc` aligns such blocks to it, as any `malloc` does. Asking for that
@@ -126,15 +126,36 @@ pub(crate) fn release() {
 /// Frees a block of mimalloc that has `size` bytes. The caller must own the block.
 #[inline]
 unsafe fn free(block: *mut u8, size: usize) {
-    // SAFETY: the pages lie within the block. If the kernel refuses, mimalloc returns them later.
+    // SAFETY: the caller owns the block.
     unsafe {
         if is_oversize(size) {
-            let skipped = block.align_offset(PAGE);
-            madvise(block.add(skipped).cast(), (size - skipped) / PAGE * PAGE, MADV_DONTNEED);
+            return_pages(block, size);
         }
         mi_free(block.cast());
     }
     count(-size.cast_signed());
+}
+
+/// Gives the whole pages among these bytes back to the kernel. The caller must own the bytes, and loses their content.
+unsafe fn return_pages(start: *mut u8, size: usize) {
+    let skipped = start.align_offset(PAGE).min(size);
+    // SAFETY: the pages lie within the bytes. If the kernel refuses, mimalloc returns them later.
+    unsafe { madvise(start.add(skipped).cast(), (size - skipped) / PAGE * PAGE, MADV_DONTNEED) };
+}
+
+/// Copies bytes to another block, and returns the pages of a long source as it goes, so that they never take twice
+/// their size. The caller must own both blocks.
+unsafe fn move_bytes(from: *mut u8, to: *mut u8, size: usize) {
+    // SAFETY: each step lies within both blocks, which don't overlap.
+    unsafe {
+        for at in (0..size).step_by(LARGE_BLOCK) {
+            let step = LARGE_BLOCK.min(size - at);
+            ptr::copy_nonoverlapping(from.add(at), to.add(at), step);
+            if size >= OVERSIZE {
+                return_pages(from.add(at), step);
+            }
+        }
+    }
 }
 
 /// The global allocator of the node's program.
@@ -187,7 +208,7 @@ unsafe impl GlobalAlloc for CachingAllocator {
                 _ => {
                     let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
                     if !moved.is_null() {
-                        ptr::copy_nonoverlapping(block, moved, size.min(layout.size()));
+                        move_bytes(block, moved, size.min(layout.size()));
                         self.dealloc(block, layout);
                     }
                     moved
@@ -205,6 +226,19 @@ mod tests {
 
     fn layout(size: usize) -> Layout {
         Layout::from_size_align(size, 8).unwrap()
+    }
+
+    #[test]
+    fn an_oversize_block_keeps_its_bytes_when_it_grows() {
+        let bytes: Vec<u8> = (0..OVERSIZE + 12_345).map(|at| (at % 251) as u8).collect();
+        // SAFETY: the block is used within its size, and freed with its last layout.
+        unsafe {
+            let block = CachingAllocator.alloc(layout(bytes.len()));
+            ptr::copy_nonoverlapping(bytes.as_ptr(), block, bytes.len());
+            let grown = CachingAllocator.realloc(block, layout(bytes.len()), 2 * OVERSIZE);
+            assert!(slice::from_raw_parts(grown, bytes.len()) == bytes);
+            CachingAllocator.dealloc(grown, layout(2 * OVERSIZE));
+        }
     }
 
     #[test]

@@ -19,9 +19,10 @@ use std::{
     time::Duration,
 };
 
+use mizuya_cluster::Shedding;
 use mizuya_limits::{Overdraft, Pool, Reservation, Room};
 use mizuya_settings::memory::CLIENTS;
-use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE};
+use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE, mutant};
 
 use crate::long_reads::LongReads;
 
@@ -150,6 +151,11 @@ impl ClientMemory {
         self.in_flight.resize((limit / MIN_SHARED_VALUE).min(MAX_REQUESTS) * REQUEST_CHARGE, 0);
     }
 
+    /// Returns the bytes of all unread replies.
+    pub fn reply_bytes(&self) -> usize {
+        self.replies.bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether clients that stall should give up their memory, because long reads wait for it.
     pub fn are_long_reads_stuck(&self, now: Millis) -> bool {
         self.long_reads.is_stuck(now) || self.modest_reads.is_stuck(now)
@@ -196,7 +202,7 @@ impl ClientMemory {
     pub(crate) fn window(&self, reserved: usize) -> usize {
         // With more, the other member would take a slow reader for one that has stalled.
         let reserved = reserved.min(MAX_UNREAD_WHEN_FULL);
-        let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed)).min(self.room.free());
+        let free = self.limit().saturating_sub(self.reply_bytes()).min(self.room.free());
         (free / 64).max(reserved).clamp(WINDOW.0, WINDOW.1)
     }
 
@@ -218,6 +224,8 @@ pub(crate) struct InputReservation {
     /// The deadline for the client to make progress.
     until: Millis,
     waiting: Option<Waiting>,
+    /// Since when a copy of the commands would not have fit into the process.
+    without_room: Option<Millis>,
 }
 
 /// A connection's place in the queue for the overdraft.
@@ -228,7 +236,8 @@ struct Waiting {
 
 impl InputReservation {
     pub(crate) fn new(memory: &Arc<ClientMemory>, now: Millis) -> Self {
-        Self { reserved: memory.received.empty(), memory: memory.clone(), until: now + MAX_STALL, waiting: None }
+        let reserved = memory.received.empty();
+        Self { reserved, memory: memory.clone(), until: now + MAX_STALL, waiting: None, without_room: None }
     }
 
     /// Tries to grow the reservation to `bytes` in total, without waiting.
@@ -238,7 +247,8 @@ impl InputReservation {
     }
 
     /// Grows the reservation to `bytes` in total, or queues for the pool's overdraft and returns false. `waker` is
-    /// woken when the overdraft is free, but not when other memory is.
+    /// woken when the overdraft is free, but not when other memory is. Also returns false unless the bytes would fit
+    /// into the process once more, as the copy that executes or replicates them (rule M7, room).
     pub(crate) fn grow(&mut self, bytes: usize, waker: &Waker, now: Millis) -> bool {
         if !self.try_grow(bytes) {
             let waiting = self.waiting.get_or_insert_with(|| {
@@ -256,7 +266,14 @@ impl InputReservation {
         if self.waiting.take().is_some() {
             self.reset_stall_timer(now);
         }
-        true
+        let fits = self.memory.room.fits(bytes) || mutant!("input_leaves_no_room_for_its_copy");
+        self.without_room = (!fits).then(|| self.without_room.unwrap_or(now));
+        fits
+    }
+
+    /// Whether [`InputReservation::grow`] has failed for so long that waiting is unlikely to help.
+    pub(crate) fn lacks_room(&self, now: Millis) -> bool {
+        self.without_room.is_some_and(|since| now >= since + Shedding::STALL)
     }
 
     /// Leaves the queue of [`InputReservation::grow`].

@@ -34,6 +34,7 @@ use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
+use mizuya_limits::{Claim, LARGE_BLOCK};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -41,7 +42,7 @@ use mizuya_store::{
         command_table::{Command, CommandId},
     },
     mutant,
-    resp::{Reply, RequestParser},
+    resp::{Obstacle, Reply, RequestParser},
 };
 
 pub(crate) use self::outbox::CloseState;
@@ -110,6 +111,8 @@ pub(crate) struct Session {
     pub(crate) has_unprocessed_input: bool,
     /// The last commands took long, so other clients of this thread go first.
     yields: bool,
+    /// The next command waits, because a copy of it doesn't fit into the process.
+    lacks_room: bool,
 }
 
 impl Session {
@@ -133,6 +136,7 @@ impl Session {
             label_bytes: 0,
             has_unprocessed_input: false,
             yields: false,
+            lacks_room: false,
         }
     }
 
@@ -153,6 +157,14 @@ impl Session {
     pub(crate) fn discard_replies(&mut self) {
         self.outbox.discard();
         self.report_unread_bytes();
+    }
+
+    /// Answers a command that has not arrived completely, and closes the connection.
+    pub(crate) fn refuse_input(&mut self) {
+        let reason = "the command or transaction is too long for the free memory; send it in several parts";
+        self.transaction = TransactionState::default();
+        self.answer(Reply::not_executed(Obstacle::Overloaded, reason));
+        self.outbox.close(CloseState::Refused);
     }
 
     /// Whether a command continues only when the client has read more.
@@ -242,11 +254,12 @@ impl Session {
 
     /// Publishes all memory that the connection keeps alive while it waits, by which the node selects the clients to
     /// shed. Watched keys and subscriptions have node-wide limits instead, and so have commands beyond
-    /// [`SMALL_COMMAND`], until their client stalls in the middle of them.
+    /// [`SMALL_COMMAND`], until their client stalls.
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
         let mut commands = input_bytes + self.pending_request_bytes();
-        let is_answered = || self.is_answered() && !self.has_unprocessed_input;
-        if commands > SMALL_COMMAND && !(is_answered() && self.client.is_stalled(self.now())) {
+        let awaits_client = || self.is_answered() && !self.has_unprocessed_input || self.outbox.has_output();
+        let may_never_fit = self.lacks_room && self.exceeds_one_value(input_bytes);
+        if commands > SMALL_COMMAND && !((may_never_fit || awaits_client()) && self.client.is_stalled(self.now())) {
             commands = SMALL_COMMAND;
         }
         commands += self.parser.allocated_bytes();
@@ -254,7 +267,7 @@ impl Session {
         let elsewhere = self.outbox.queue.remote_bytes().min(promised);
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
-        let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0;
+        let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0 && !may_never_fit;
         self.client.set_held(bytes, awaits_node, || self.port.backend.clock().now);
     }
 
@@ -269,6 +282,7 @@ impl Session {
     pub(crate) fn accepts_commands(&self) -> bool {
         self.outbox.is_open()
             && !self.waits.is_blocked()
+            && !self.lacks_room
             && self.outbox.is_within_limits(&self.port.memory, &self.login)
     }
 
@@ -333,11 +347,12 @@ impl Session {
             group.prefetch(&self.port.backend);
             batch.context.expect(group.commands.len());
             for parsed in &group.commands {
-                if !self.accepts_commands() || batch.effects.exceeds_time_slice() {
+                let may_start = self.accepts_commands() && !batch.effects.exceeds_time_slice();
+                let Some(_copy) = may_start.then(|| self.claim_copy(parsed.length)).flatten() else {
                     // The rest of the group is parsed again later.
                     self.parser.reset();
                     break;
-                }
+                };
                 if is_observed && let Some((command, args)) = group.resolve(parsed) {
                     self.observe(&mut batch, command, args);
                 }
@@ -376,6 +391,22 @@ impl Session {
         taken
     }
 
+    /// Claims the memory for a copy of the next command (rule M7, room).
+    #[inline]
+    fn claim_copy(&mut self, bytes: usize) -> Option<Claim> {
+        let claim = self.port.memory.room.claim(bytes);
+        if claim.is_none() {
+            self.lacks_room = true;
+        }
+        claim
+    }
+
+    /// Whether the commands are longer than one with a single value. That one may wait for memory until it counts as
+    /// lasting, and the node evicts for it.
+    pub(crate) fn exceeds_one_value(&self, input_bytes: usize) -> bool {
+        input_bytes + self.pending_request_bytes() > self.port.backend.node().max_value() + LARGE_BLOCK
+    }
+
     /// Handles what has happened since the last commands: replies, pushes and changes of users.
     #[allow(clippy::inline_always)] // a part of `process`, which runs for each read
     #[inline(always)]
@@ -383,6 +414,7 @@ impl Session {
         self.outbox.continue_long_reply(&self.port);
         self.finish_timing();
         self.yields = false;
+        self.lacks_room = false;
         if let Some(reader) = &mut self.outbox.long_reader {
             reader.begin_round();
         }

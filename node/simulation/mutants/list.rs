@@ -464,6 +464,19 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "waiter_outlasts_its_client",
         "scenarios::overload::a_slow_write_starts_only_if_its_client_has_not_given_it_up",
     ),
+    mutant(
+        "unawaited_write_is_refused",
+        "scenarios::overload::slow_writes_of_clients_that_leave_at_once_run_however_long_they_wait",
+    ),
+    mutant(
+        "copies_are_not_claimed",
+        "scenarios::long_values::a_write_whose_copies_do_not_fit_waits_without_any_effect",
+    ),
+    mutant(
+        "input_leaves_no_room_for_its_copy",
+        "scenarios::long_values::input_that_leaves_no_room_for_its_copy_is_refused_unless_it_has_one_value",
+    ),
+    mutant("long_request_evicts_in_advance", "scenarios::long_values::a_long_request_evicts_only_for_what_it_adds"),
     mutant("slow_pipeline_keeps_its_place", "scenarios::overload::pipelines_of_slow_commands_take_turns"),
     mutant(
         "slow_tasks_run_all_at_once",

@@ -13,6 +13,7 @@ mod isolation;
 mod late_pods;
 mod levels;
 mod load;
+mod long_values;
 mod losses;
 mod not_executed;
 mod overload;

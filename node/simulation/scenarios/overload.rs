@@ -67,11 +67,11 @@ fn reports_overload(cluster: &Cluster, command: &str) -> bool {
     problems.iter().any(|it| it.code == Reason::Overloaded.as_str() && it.message.starts_with(command))
 }
 
-fn is_overloaded(reply: &Reply) -> bool {
+pub(super) fn is_overloaded(reply: &Reply) -> bool {
     format!("{reply:?}").contains("OVERLOADED")
 }
 
-fn set_room(cluster: &Cluster, host: usize, allowance: Allowance) {
+pub(super) fn set_room(cluster: &Cluster, host: usize, allowance: Allowance) {
     cluster.nodes.node(host).unwrap().memory().room().set(allowance);
 }
 
@@ -165,6 +165,29 @@ fn give_up_a_slow_write(host: usize) {
     assert_eq!([set.exists("left"), set.exists("timed-out")], [true, false]);
 }
 
+#[test]
+fn slow_writes_of_clients_that_leave_at_once_run_however_long_they_wait() {
+    for host in [0, 1] {
+        let mut set = SlowSet::new(13);
+        let names: Vec<_> = (0..40).map(|number| format!("left{number}")).collect();
+        for name in &names {
+            let write = set.write(name);
+            let socket = set.cluster.send_lines(host, &write);
+            set.cluster.close_socket(socket);
+        }
+        set.cluster.run_for(50 * SLOW_MILLIS);
+        assert_eq!(names.iter().filter(|name| set.exists(name)).count(), names.len());
+    }
+}
+
+#[test]
+fn without_room_only_a_read_of_a_few_values_runs() {
+    let (mut cluster, [_, key, _]) = cluster_with_keys(14);
+    set_room(&cluster, 1, Allowance::NONE);
+    let replies = [4, 5].map(|fields| cluster.ask(0, &format!("HMGET {key}{}", " field".repeat(fields - 1))));
+    assert_eq!(replies.each_ref().map(is_overloaded), [false, true]);
+}
+
 /// Returns a cluster, and the sockets of copies to other slots that wait for memory on host 0.
 fn waiting_copies<const N: usize>(names: [&str; N]) -> (Cluster, [u64; N]) {
     let (mut cluster, [_, source, target]) =
@@ -222,6 +245,12 @@ fn once_a_client_has_given_up_old_slow_tasks_are_refused() {
     assert_eq!(count_copies(&mut cluster, "left"), 1);
 }
 
+/// Encodes a command whose arguments are too long for a line.
+pub(super) fn encoded(command: &[&str]) -> String {
+    let args: Vec<_> = command.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
+    format!("*{}\r\n{}", args.len(), args.concat())
+}
+
 /// A cluster in which a partition's log is full, and its primary has no room.
 struct FullLog {
     cluster: Cluster,
@@ -237,15 +266,14 @@ impl FullLog {
         cluster.pause(replica, 200);
         let mut log = Self { cluster, primary, other: 3 - primary - replica };
         log.send_to(primary, &[["SET", "{t}first", &"x".repeat(5 << 20)]]);
-        set_room(&log.cluster, primary, Allowance::NONE);
+        set_room(&log.cluster, primary, Allowance { ceiling: usize::MAX, ..Allowance::NONE });
         log
     }
 
-    fn send_to(&mut self, host: usize, commands: &[[&str; 3]]) -> u64 {
+    fn send_to<'a>(&mut self, host: usize, commands: &[impl AsRef<[&'a str]>]) -> u64 {
         let socket = self.cluster.open_socket(host, usize::MAX);
         for command in commands {
-            let [name, key, value] = command.map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
-            self.cluster.send_bytes(socket, format!("*3\r\n{name}{key}{value}").as_bytes());
+            self.cluster.send_bytes(socket, encoded(command.as_ref()).as_bytes());
         }
         self.cluster.run_for(20);
         socket
@@ -260,9 +288,14 @@ fn without_room_a_long_write_waits_on_the_node_of_its_client() {
     assert_eq!(log.cluster.replies(pipeline, 2), [Reply::OK, Reply::OK]);
     assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
 
+    // More keys than fit into one part.
     let mut log = FullLog::new();
-    let in_parts = log.send_to(log.other, &[["MSET", "{t}key", &long]]);
-    assert!(is_overloaded(&log.cluster.replies(in_parts, 1)[0]));
+    let others: Vec<_> = (0..1100).map(|number| format!("{{t}}{number}")).collect();
+    let mut mset = vec!["MSET", "{t}key", &long, "{t}other", &long];
+    mset.extend(others.iter().flat_map(|key| [key, "x"]).chain(["{t}key", "short"]));
+    let in_parts = log.send_to(log.other, &[mset]);
+    assert_eq!(log.cluster.replies(in_parts, 1), [Reply::OK]);
+    assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
 }
 
 #[test]
@@ -287,6 +320,25 @@ fn without_room_a_primary_buffers_one_reply_at_a_time_for_a_client_of_another_no
 
     let replies = cluster.replies(stalled, 3);
     assert_eq!(replies.iter().filter(|reply| reply.is_error()).count(), 0);
+}
+
+#[test]
+fn a_primary_drops_the_replies_of_a_client_only_if_it_fetches_none_of_them() {
+    for reads in [true, false] {
+        let (mut cluster, [_, key, _]) =
+            with_keys(Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 15));
+        cluster.ask(0, &format!("SETRANGE {key} 2999999 x"));
+        let socket = cluster.open_socket(0, 64 << 10);
+        cluster.send_bytes(socket, format!("GET {key}\nGET {key}\n").as_bytes());
+        cluster.run_for(100);
+        set_room(&cluster, 1, Allowance::NONE);
+        for _ in 0..20 {
+            cluster.run_for(100);
+            drop(reads.then(|| cluster.read_bytes(socket)));
+        }
+        cluster.with_sessions(1, |process| _ = process.port.shed_clients(Shedding::Stalled));
+        assert_eq!(cluster.nodes.node(1).unwrap().memory().buffered_reply_bytes() > 3_000_000, reads);
+    }
 }
 
 #[test]

@@ -270,7 +270,7 @@ fn a_script_that_outgrows_the_room_is_undone_and_waits_while_small_scripts_run()
     let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 745);
     let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
     let room = cluster.nodes.node(primary).unwrap().memory().room().clone();
-    room.set(Allowance { new_work: 0, begun_work: 1 << 20 });
+    room.set(Allowance { new_work: 0, begun_work: 1 << 20, ..Allowance::UNLIMITED });
     let script = |bytes: usize| {
         format!("EVAL \"local n = redis.call('INCR', KEYS[1]) pcall(string.rep, 'x', {bytes}) return n\" 1 {{t}}\n")
     };

@@ -38,6 +38,11 @@ impl<'a> MemoryApi<'a> {
         &self.node.shared.partitions.room
     }
 
+    /// Returns the bytes of the replies that other members have yet to fetch (rule M1, long replies).
+    pub fn buffered_reply_bytes(self) -> usize {
+        self.node.shared.outboxes.buffered_bytes()
+    }
+
     /// Slows down the commands that store much more than they send, or lets them go on (rule M4, growth).
     pub fn set_near_limit(self, is_near: bool) {
         self.node.shared.partitions.set_near_limit(is_near);

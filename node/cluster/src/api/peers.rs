@@ -178,7 +178,7 @@ impl PeersApi<'_> {
             Message::Forward(forward) => self.node.requests.receive_forward(from, forward, cx),
             Message::Forwarded { id, outcome } => self.node.requests.receive_outcome(id, outcome, cx),
             Message::ReadReply { id, bytes } => self.node.shared.outboxes.fetch(from, id, bytes, cx.effects),
-            Message::GivenUp(ids) => self.node.requests.receive_given_up(from, ids, cx),
+            Message::GivenUp { ids, unawaited } => self.node.requests.receive_given_up(from, ids, unawaited, cx),
             Message::Inquiry { partition, attempt } => self.node.requests.receive_inquiry(partition, attempt, cx),
             Message::Interests(update) => {
                 let from = (from.clone(), generation);

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use mizuya_limits::{Allocated, Allowance};
+use mizuya_limits::{Allocated, Allowance, Claimed};
 use mizuya_settings::memory::headroom;
 use mizuya_store::clock::Millis;
 
@@ -26,6 +26,8 @@ const CUT_ABOVE: u64 = 500;
 const SLOW_ABOVE: u64 = 733;
 /// Above this, any client that holds memory may be shed.
 const DROP_ABOVE: u64 = 867;
+/// A block that was claimed may take the process up to this. The rest is for the kernel's own memory.
+const CLAIMS_UP_TO: u64 = 950;
 /// New work may take this fraction of the headroom, unless that exhausts the room.
 const LEAST_ROOM: u64 = 8;
 /// The budget is cut again when the process has grown by this fraction of the headroom.
@@ -77,6 +79,9 @@ pub struct Headroom {
     short_lived: ShortLived,
     /// When the room has last admitted new work.
     had_room: Millis,
+    /// Claimed blocks are known to fit, so they don't take the process to its limit.
+    claimed: u64,
+    in_transit: u64,
 }
 
 /// The progress of a process towards a lower limit.
@@ -94,7 +99,17 @@ impl Headroom {
     pub fn new(limit: u64, max: u64) -> Self {
         let scale = Scale::new(limit, max);
         let short_lived = ShortLived::default();
-        Self { scale, max, budget: max, cut_at: None, shrinking: None, short_lived, had_room: Millis(0) }
+        Self {
+            scale,
+            max,
+            budget: max,
+            cut_at: None,
+            shrinking: None,
+            short_lived,
+            had_room: Millis(0),
+            claimed: 0,
+            in_transit: 0,
+        }
     }
 
     /// Switches to other limits.
@@ -185,6 +200,13 @@ impl Headroom {
         if self.is_near_limit(resident) { 0 } else { (self.ceiling().limit - resident) / 2 }
     }
 
+    /// Records the claims, and the bytes of the replies that clients have yet to read.
+    pub fn observe_traffic(&mut self, claimed: Claimed, replies: u64) {
+        self.claimed = claimed.now;
+        // A long value of the node's own client, and one of a peer.
+        self.in_transit = 2 * claimed.largest + replies;
+    }
+
     /// Records what the process has allocated, of which `accounted` bytes are entries. Call this before the methods
     /// that follow.
     pub fn observe(&mut self, resident: u64, allocated: Allocated, accounted: u64, now: Millis) {
@@ -194,7 +216,7 @@ impl Headroom {
         }
         let [bytes, lowest] = [allocated.now, allocated.lowest].map(|bytes| bytes - accounted as i64);
         let is_inconclusive = had_room && resident >= self.ceiling().at(GIVE_BELOW);
-        self.short_lived.record(Sample { now: bytes, lowest, is_inconclusive }, now);
+        self.short_lived.record(Sample { now: bytes, lowest, is_inconclusive, in_transit: self.in_transit }, now);
     }
 
     /// Returns how much the process may allocate until the next measurement.
@@ -202,15 +224,15 @@ impl Headroom {
         let ceiling = self.ceiling();
         let until = |threshold| ceiling.at(threshold) as i64 - resident as i64;
         let least = (ceiling.headroom / LEAST_ROOM) as i64 - self.short_lived.bytes() as i64;
-        // The rest of the headroom is for the one value that may overdraw the room.
         let begun_work = until(SLOW_ABOVE);
-        Allowance { new_work: until(CUT_ABOVE).max(least.min(begun_work)), begun_work }
+        let new_work = until(CUT_ABOVE).max(least.min(begun_work));
+        Allowance { new_work, begun_work, ceiling: ceiling.at(CLAIMS_UP_TO) as usize }
     }
 
     /// Returns which clients have to give up their memory: any to avoid an OOM kill, and stalled ones if waiting has
     /// not drained the room, because their memory would soon count as lasting.
     pub fn shedding(&self, resident: u64, now: Millis) -> Option<Shedding> {
-        if resident > self.ceiling().at(DROP_ABOVE) {
+        if resident > self.ceiling().at(DROP_ABOVE) + self.claimed {
             return Some(Shedding::Any);
         }
         (now >= self.had_room + Shedding::STALL).then_some(Shedding::Stalled)
@@ -223,7 +245,7 @@ impl Headroom {
         let kept = resident.saturating_sub(self.short_lived.bytes());
         // The pages of a burst may explain an excess, but never make room for more entries.
         let not_returned = self.short_lived.recently_freed().min(slow - cut).min(kept.saturating_sub(cut));
-        (kept - not_returned).max(resident.saturating_sub(drop - cut))
+        (kept - not_returned).max(resident.saturating_sub(drop - cut + self.claimed))
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -235,7 +257,10 @@ impl Headroom {
         let bound = self.ceiling().at(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE });
         let low = self.scale.at(GIVE_BELOW);
         if resident <= bound {
-            self.cut_at = None;
+            // Short-lived memory blurs the size, and each dip would be followed by another cut for the same excess.
+            if resident + self.short_lived.bytes() + self.short_lived.recently_freed() <= bound {
+                self.cut_at = None;
+            }
             if resident < low {
                 self.budget = self.budget.max(accounted.saturating_add(low - resident).min(self.max));
             }
@@ -296,9 +321,15 @@ mod tests {
     }
 
     #[test]
+    fn a_burst_does_not_repeat_the_cut_for_an_excess() {
+        let mut headroom = after_burst(&[40]);
+        assert_eq!([870, 840, 870].map(|lasting| headroom.budget_for(lasting, MAX)), [680; 3]);
+    }
+
+    #[test]
     fn new_work_waits_before_begun_work_does_and_lasting_memory_leaves_it_a_share() {
         let allowance = |sizes: &[u64], resident| {
-            let Allowance { new_work, begun_work } = after_burst(sizes).allowance(resident);
+            let Allowance { new_work, begun_work, .. } = after_burst(sizes).allowance(resident);
             [new_work, begun_work]
         };
         assert_eq!([allowance(&[], 800), allowance(&[60], 860)], [[50, 120], [-10, 60]]);

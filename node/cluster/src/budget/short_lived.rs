@@ -3,7 +3,8 @@
 //! Besides entries, a process allocates lasting things, such as connections and subscriptions, and short-lived ones,
 //! such as replies. The sizes alone don't tell them apart, because overload can last too. But a full
 //! [`Room`](mizuya_limits::Room) admits no new work, so short-lived memory soon drains from it. What keeps it full for
-//! a whole [`PERIOD`] is lasting.
+//! a whole [`PERIOD`] is lasting, unless it is known to be in transit: replies drain only as fast as their clients
+//! read, and one long value at a time passes even a full room.
 
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ pub struct Sample {
     pub lowest: i64,
     /// The bytes may include a burst that goes on: the process is large, and has still admitted new work.
     pub is_inconclusive: bool,
+    /// At most so many of the bytes are replies and long values.
+    pub in_transit: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -31,15 +34,19 @@ pub struct ShortLived {
     lasting: Option<i64>,
     /// The least of this period's samples, or `i64::MIN` if one was inconclusive.
     lowest: i64,
+    /// The most of this period's samples.
+    in_transit: u64,
     period_ends: Millis,
 }
 
 impl ShortLived {
     pub fn record(&mut self, sample: Sample, now: Millis) {
         self.lowest = if sample.is_inconclusive { i64::MIN } else { self.lowest.min(sample.lowest) };
+        self.in_transit = self.in_transit.max(sample.in_transit);
         let mut lasting = self.lasting.unwrap_or(i64::MAX);
         if now >= self.period_ends {
-            let accepted = self.lowest.saturating_sub(lasting).max(0);
+            let in_transit = std::mem::take(&mut self.in_transit);
+            let accepted = self.lowest.saturating_sub(lasting).saturating_sub(in_transit as i64).max(0);
             lasting += accepted;
             self.peaks = [self.peaks[1].saturating_sub(accepted as u64), 0];
             (self.lowest, self.period_ends) = (i64::MAX, now + PERIOD);
@@ -68,7 +75,10 @@ mod tests {
         let mut memory = ShortLived::default();
         let mut seconds = 0..;
         let results = samples.map(|now| {
-            memory.record(Sample { now, lowest: now, is_inconclusive }, Millis(seconds.next().unwrap() * 1000));
+            memory.record(
+                Sample { now, lowest: now, is_inconclusive, in_transit: 0 },
+                Millis(seconds.next().unwrap() * 1000),
+            );
             (memory.bytes(), memory.recently_freed())
         });
         (results.map(|(bytes, _)| bytes), results.map(|(_, freed)| freed))
@@ -84,5 +94,14 @@ mod tests {
         let samples = [100, 100, 150, 150, 150, 160];
         assert_eq!(record(samples, false), ([0, 0, 50, 50, 0, 10], [0; 6]));
         assert_eq!(record(samples, true).0, [0, 0, 50, 50, 50, 60]);
+    }
+
+    #[test]
+    fn bytes_in_transit_are_not_lasting_however_long_they_stay() {
+        let mut memory = ShortLived::default();
+        for (second, now) in (0..).zip([100, 150, 150, 150, 150]) {
+            memory.record(Sample { now, lowest: now, is_inconclusive: false, in_transit: 40 }, Millis(second * 1000));
+        }
+        assert_eq!(memory.bytes(), 40);
     }
 }

@@ -298,7 +298,7 @@ impl Control {
             | Message::Forward(_)
             | Message::Forwarded { .. }
             | Message::ReadReply { .. }
-            | Message::GivenUp(_)
+            | Message::GivenUp { .. }
             | Message::Inquiry { .. }
             | Message::Interests(_)
             | Message::Events(_)

@@ -3,6 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
+use mizuya_script::SOURCE_COPIES;
 use mizuya_store::{
     commands::{
         Args, Database, MAX_VALUE_BYTES, ReplyMerge, ResponsePolicy, borrow_args,
@@ -23,7 +24,10 @@ use super::{
     router::{CommandResult, Part, Router},
     script,
 };
-use crate::task_resources::known_scripts::{KnownScript, Locality};
+use crate::{
+    replica::errors::growing_too_fast,
+    task_resources::known_scripts::{KnownScript, Locality},
+};
 
 /// Runs a command such as `RENAME`, `SUNIONSTORE` or `MSETNX` whose keys are in several partitions.
 pub(super) async fn cross_slot(
@@ -80,15 +84,16 @@ pub(super) async fn eval(
     router: &mut Router,
     database: Database,
     command: &'static Command,
-    args: &Args<'_>,
+    owned: &[Bytes],
     known: Option<Arc<KnownScript>>,
 ) -> CommandResult {
+    let args = &borrow_args(owned);
     Arguments::parse(args)?;
     let known = match known {
         Some(known) => known,
         None => script::find(router, command, args).await?,
     };
-    let script = script::call_of(&known, command, args, router)?;
+    let script = script::call_of(&known, command, owned, router)?;
     if let Some(partition) = only_partition(command, args, router.task_resources.partitions) {
         let reply = router.request(partition, database, Request::Script(Box::new(script.clone()))).await;
         match reply.declined() {
@@ -101,7 +106,10 @@ pub(super) async fn eval(
         router.begin_slow_work().await?;
     }
     let reply = isolate_if_possible(router, Body::Script(database, &script), Fallback::StepByStep).await;
-    known.is_slow.store(router.script_slices > 0, Ordering::Relaxed);
+    // A refusal says nothing about the script.
+    if router.script_slices > 0 || reply.as_ref().is_ok_and(|reply| !reply.promises_no_effect()) {
+        known.is_slow.store(router.script_slices > 0, Ordering::Relaxed);
+    }
     reply
 }
 
@@ -114,8 +122,10 @@ pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> Com
     match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
         (b"load", [source]) => {
             declared_access(source)?;
+            let copies = task_resources.memory.room.claim(SOURCE_COPIES * source.len()).ok_or_else(growing_too_fast)?;
             mizuya_script::check(source)?;
-            let script = task_resources.known_scripts.remember(source);
+            drop(copies);
+            let script = script::remember(router, source)?;
             router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source]).await?;
             Ok(Reply::Bulk(script.sha.clone()))
         }

@@ -4,13 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use async_lock::SemaphoreGuardArc;
 use bytes::Bytes;
-use mizuya_script::{Limits, ReplyUse, ScriptProgress, Suspendable};
+use mizuya_script::{Limits, ReplyUse, SOURCE_COPIES, ScriptProgress, Suspendable};
 use mizuya_settings::memory::EVAL_SCRIPTS;
 use mizuya_store::{
     commands::{
         Access, Args, Database, Route, borrow_args,
         command_table::{Command, CommandId, FEW_ARGS},
-        copy_args,
         request::{Script, size_of_args},
         route,
         script::{Arguments, Calls, access_of, allows_oom, declared_access, no_script},
@@ -28,8 +27,8 @@ use super::{
 use crate::{
     effects::MAX_WORK_AT_ONCE,
     partitions::pinned::has_found_nothing,
-    replica::errors::too_busy,
-    task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
+    replica::errors::{growing_too_fast, too_busy},
+    task_resources::{MAX_ATOMIC_SCRIPT_TIME, TaskResources, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
 /// CPU time limit of a script that is too large for isolation.
@@ -59,12 +58,12 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
     }
     if command.names_script() {
         return match router.call(Database::SCRIPTS, &[b"get", &args[1].to_ascii_lowercase()]).await? {
-            Reply::Bulk(source) => Ok(router.task_resources.known_scripts.remember(&source)),
+            Reply::Bulk(source) => remember(router, &source),
             _ => Err(no_script()),
         };
     }
     declared_access(args[1])?;
-    let script = router.task_resources.known_scripts.remember(args[1]);
+    let script = remember(router, args[1])?;
     // If storing fails, a later `EVALSHA` may get `NOSCRIPT`, and the client sends the source again.
     let stored = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
     if stored != Ok(Reply::Nil) {
@@ -80,18 +79,26 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
     Ok(script)
 }
 
+/// Copies a script to this node's table, if there is room to compile it too.
+pub(super) fn remember(router: &Router, source: &[u8]) -> Result<Arc<KnownScript>, Reply> {
+    let TaskResources { memory, known_scripts, .. } = &*router.task_resources;
+    let _copies = memory.room.claim((1 + SOURCE_COPIES) * source.len()).ok_or_else(growing_too_fast)?;
+    Ok(known_scripts.remember(source))
+}
+
 /// Builds the script request for `EVAL`, `EVALSHA` or their `_RO` variants.
 pub(super) fn call_of(
     known: &KnownScript,
     command: &Command,
-    args: &Args<'_>,
+    args: &[Bytes],
     router: &Router,
 ) -> Result<Script, Reply> {
-    let Arguments { keys, args } = Arguments::parse(args)?;
+    let count = Arguments::parse(&borrow_args(args))?.keys.len();
+    let (keys, args) = args[3..].split_at(count);
     Ok(Script {
         source: known.source.clone(),
-        keys: copy_args(keys),
-        args: copy_args(args),
+        keys: keys.to_vec(),
+        args: args.to_vec(),
         access: access_of(&known.source, command)?,
         permissions: router.permissions.clone(),
     })
@@ -111,6 +118,13 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         Calls::new(script.into(), database, task_resources.authorize(), &task_resources.default_map, || {
             task_resources.time_in_micros(started)
         });
+    // The interpreter copies the arguments, and so does a command that it passes them to.
+    let copies = 2 * size_of_args(&script.args) + SOURCE_COPIES * script.source.len();
+    let mut arguments = task_resources.memory.room.claim(copies);
+    if arguments.is_none() {
+        router.fail(Failure::NotNow);
+        return Err(growing_too_fast());
+    }
     let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, task_resources.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
     let mut pending = PendingWrites::default();
@@ -120,6 +134,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     loop {
         let before = lua.work();
         let progress = lua.resume(input);
+        drop(arguments.take());
         router.mailbox.lock().work += lua.work().saturating_sub(before);
         let command = match progress {
             ScriptProgress::Ended(ran) => {

@@ -61,7 +61,7 @@ pub(super) async fn plan(
             Ok(Route::Connection) => {
                 // `SCRIPT LOAD` runs last, but a later `EVALSHA` of the transaction needs the script.
                 if command.id == CommandId::Script && args[1].eq_ignore_ascii_case(b"load") {
-                    router.task_resources.known_scripts.remember(args[2]);
+                    script::remember(router, args[2])?;
                 }
                 Work::Connection
             }
@@ -71,7 +71,7 @@ pub(super) async fn plan(
             Ok(Route::Script) => match script::find(router, command, args).await {
                 Err(error) if error.promises_no_effect() => return Err(error),
                 found => found
-                    .and_then(|known| script::call_of(&known, command, args, router))
+                    .and_then(|known| script::call_of(&known, command, &owned, router))
                     .map_or_else(Work::Failed, Work::Script),
             },
             Ok(_) => Work::Keys,

@@ -129,9 +129,7 @@ impl Task {
                 let stays = context.isolation != Isolation::Strict
                     && known.as_ref().is_some_and(|known| known.stays_in_its_partition());
                 let pipelined_to = only_partition(command, args, context.task_resources.partitions).filter(|_| stays);
-                let eval = async move |mut router| {
-                    commands::eval(&mut router, database, command, &borrow_args(&owned), known).await
-                };
+                let eval = async move |mut router| commands::eval(&mut router, database, command, &owned, known).await;
                 Self { pipelined_to, is_script: true, ..Self::new(context, command, bytes, eval) }
             }
             Route::Connection => Self::new(context, command, bytes, async move |mut router| {

@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_limits::Room;
+use mizuya_limits::{Claim, Room};
 use mizuya_settings::memory::{COLLECTION, LOGS, VALUE, pinned_reserve_end};
 use mizuya_store::{
     clock::Millis,
@@ -420,8 +420,15 @@ impl Partitions {
     /// its client's node. What a costly command needs shows only afterwards, and most need little.
     #[inline]
     pub(crate) fn is_out_of_room(&self, cost: Cost) -> bool {
-        let is_filled = || self.has_filled_room.load(Ordering::Relaxed) && self.room.is_full();
+        let is_filled = || {
+            self.room.is_full() && (self.has_filled_room.load(Ordering::Relaxed) || !self.room.fits(self.max_value()))
+        };
         (self.room.is_exhausted() || cost == Cost::Large && is_filled()) && !mutant!("costly_command_runs_without_room")
+    }
+
+    #[inline]
+    pub(crate) fn claim(&self, bytes: usize) -> Option<Claim> {
+        self.room.claim(mutant!("copies_are_not_claimed", bytes, 0))
     }
 
     /// Whether costly writes must wait until eviction and replication have caught up (rule M4, growth).

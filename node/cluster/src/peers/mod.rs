@@ -14,9 +14,11 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Buf;
+use mizuya_limits::Room;
 use mizuya_store::{
     clock::Clock,
     commands::{MAX_VALUE_BYTES, transaction::MAX_PROCESSED_BYTES},
@@ -41,6 +43,8 @@ use crate::{
 
 /// Maximum size of a reply that is not sent in pieces. It must fit into a frame.
 const MAX_WHOLE_REPLY: usize = MAX_VALUE_BYTES + MAX_PROCESSED_BYTES + (64 << 10);
+/// How long a client of a peer may fetch none of its replies, while the room is not exhausted.
+const READER_PATIENCE: Duration = Duration::from_secs(6);
 
 /// The outboxes of all other members.
 pub(crate) struct Outboxes {
@@ -253,6 +257,10 @@ impl Outboxes {
         }
     }
 
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.by_peer.read().values().map(|outbox| outbox.buffered_bytes()).sum()
+    }
+
     /// Frees memory under pressure, down to `most` bytes for all peers together: see [`Outbox::drop_buffered_replies`].
     pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, effects: &mut Effects) {
         let instead = overloaded().to_resp3();
@@ -267,9 +275,11 @@ impl Outboxes {
     }
 
     /// Times out lost chunks, and wakes the streams that may send chunks.
-    pub(crate) fn tick(&self, clock: Clock, effects: &mut Effects) {
+    pub(crate) fn tick(&self, room: &Room, clock: Clock, effects: &mut Effects) {
+        // A client also fetches nothing while it waits for a busy member.
+        let patience = if room.is_exhausted() { Shedding::STALL } else { READER_PATIENCE };
         let outboxes = self.by_peer.read();
-        outboxes.values().for_each(|outbox| outbox.mark_stalled_replies(clock.now));
+        outboxes.values().for_each(|outbox| outbox.mark_stalled_readers(clock.now, patience));
         let waits = outboxes.iter().filter(|(_, outbox)| {
             outbox.pace(|pace| pace.tick(clock.now));
             outbox.is_building_copies()

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::{Buf, Bytes};
@@ -47,7 +48,14 @@ struct BufferedReply {
     reply: OutputBuffer,
     /// The peer has fetched a part of the reply.
     is_begun: bool,
-    /// The time of the first tick since the reply was buffered or last fetched.
+    connection: u64,
+}
+
+/// A client of the peer that has buffered replies. It fetches them one after another, so they stall only together.
+struct Reader {
+    /// The id of the last one.
+    last: u64,
+    /// The time of the first tick since one was buffered or fetched.
     idle_since: Option<Millis>,
     is_stalled: bool,
 }
@@ -68,8 +76,8 @@ struct Inner {
     control_messages: VecDeque<Message>,
     /// Replies that exceed the peer's reply credit, by the id of its forward.
     buffered: BTreeMap<u64, BufferedReply>,
-    /// For each connection, the id of its last buffered reply.
-    last_buffered: BTreeMap<u64, u64>,
+    /// By connection.
+    readers: BTreeMap<u64, Reader>,
     /// Changes go first into the next frame, because the last frame was full.
     changes_first: bool,
     /// Partitions whose entries the peer still needs.
@@ -245,9 +253,8 @@ impl Outbox {
         if inner.is_open() {
             let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
-            let reply = BufferedReply { reply, is_begun: false, idle_since: None, is_stalled: false };
-            inner.buffered.insert(id, reply);
-            inner.last_buffered.insert(connection, id);
+            inner.buffered.insert(id, BufferedReply { reply, is_begun: false, connection });
+            inner.readers.insert(connection, Reader { last: id, idle_since: None, is_stalled: false });
         }
         inner.is_open()
     }
@@ -256,13 +263,12 @@ impl Outbox {
     /// woken.
     pub(crate) fn fetch(&self, id: u64, mut bytes: u64) -> bool {
         let mut inner = self.inner.lock();
-        let Inner { buffered, messages, .. } = &mut *inner;
-        let Some(BufferedReply { reply, is_begun, idle_since, is_stalled, .. }) = buffered.get_mut(&id) else {
-            return false;
-        };
+        let Inner { buffered, readers, messages, .. } = &mut *inner;
+        let Some(BufferedReply { reply, is_begun, connection }) = buffered.get_mut(&id) else { return false };
         *is_begun = true;
-        *idle_since = None;
-        *is_stalled = false;
+        if let Some(reader) = readers.get_mut(connection) {
+            (reader.idle_since, reader.is_stalled) = (None, false);
+        }
         let is_needed = bytes > 0;
         while bytes > 0 && reply.has_remaining() {
             let piece = reply.take_chunk(PIECE_BYTES.min(usize::try_from(bytes).unwrap_or(usize::MAX)));
@@ -278,12 +284,18 @@ impl Outbox {
     /// Whether the reply to an earlier command of the connection is still buffered.
     pub(super) fn has_earlier_reply(&self, id: u64, connection: u64) -> bool {
         let inner = self.inner.lock();
-        let last = inner.last_buffered.get(&connection);
-        last.is_some_and(|last| *last < id && inner.buffered.contains_key(last))
+        inner
+            .readers
+            .get(&connection)
+            .is_some_and(|Reader { last, .. }| *last < id && inner.buffered.contains_key(last))
     }
 
     pub(crate) fn has_buffered_replies(&self) -> bool {
         !self.inner.lock().buffered.is_empty()
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        self.inner.lock().buffered.values().map(|buffered| buffered.reply.held_bytes()).sum()
     }
 
     pub(super) fn has_unsent_messages(&self) -> bool {
@@ -291,11 +303,12 @@ impl Outbox {
         !(inner.messages.is_empty() && inner.replies.is_empty() && inner.buffered.is_empty())
     }
 
-    pub(crate) fn mark_stalled_replies(&self, now: Millis) {
-        let Inner { buffered, last_buffered, .. } = &mut *self.inner.lock();
-        last_buffered.retain(|_, id| buffered.contains_key(id));
-        for buffered in buffered.values_mut() {
-            buffered.is_stalled = now >= *buffered.idle_since.get_or_insert(now) + Shedding::STALL;
+    pub(crate) fn mark_stalled_readers(&self, now: Millis, patience: Duration) {
+        let Inner { buffered, readers, .. } = &mut *self.inner.lock();
+        let connections: BTreeSet<u64> = buffered.values().map(|buffered| buffered.connection).collect();
+        readers.retain(|connection, _| connections.contains(connection));
+        for reader in readers.values_mut() {
+            reader.is_stalled = now >= *reader.idle_since.get_or_insert(now) + patience;
         }
     }
 
@@ -303,9 +316,10 @@ impl Outbox {
     /// are being read go only if the others were not enough. Returns whether any reply was replaced.
     pub(crate) fn drop_buffered_replies(&self, shedding: Shedding, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
-        let Inner { buffered, messages, .. } = &mut *inner;
-        let may_shed = |buffered: &BufferedReply| buffered.is_stalled || shedding == Shedding::Any;
-        let is_read = |buffered: &BufferedReply| buffered.is_begun && !buffered.is_stalled;
+        let Inner { buffered, readers, messages, .. } = &mut *inner;
+        let is_stalled = |buffered: &BufferedReply| readers.get(&buffered.connection).is_some_and(|it| it.is_stalled);
+        let may_shed = |buffered: &BufferedReply| is_stalled(buffered) || shedding == Shedding::Any;
+        let is_read = |buffered: &BufferedReply| buffered.is_begun && !is_stalled(buffered);
         let outcome = || Forwarded::Reply { bytes: instead.clone(), near_cache_ms: 0 };
         let before = messages.len();
         for drops_read in [false, true] {

@@ -341,8 +341,13 @@ pub enum Message {
         id: u64,
         bytes: u64,
     },
-    /// The ids of forwards whose client has given up. Those that wait are failed (rule C10, late writes).
-    GivenUp(Vec<u64>),
+    /// The forwards of a client that has closed its connection (rule C10, late writes).
+    GivenUp {
+        /// The client has waited for these in vain. Those that have not begun are failed.
+        ids: Vec<u64>,
+        /// The client has left at once, and could not repeat a write that is refused.
+        unawaited: Vec<u64>,
+    },
     /// From a primary to the owner of an attempt whose lease has run out. The owner sends `Release`, unless it is
     /// committing (rule X8, leases).
     Inquiry {
@@ -427,11 +432,23 @@ impl Message {
                 | Self::Forward(_)
                 | Self::Forwarded { .. }
                 | Self::ReadReply { .. }
-                | Self::GivenUp(_)
+                | Self::GivenUp { .. }
                 | Self::RelayWanted(_)
                 | Self::RelayOffered(_)
                 | Self::Relayed(_)
         )
+    }
+
+    /// Returns the bytes that a replica copies when it applies the message. Decodes it, so ask only for a long one.
+    pub fn copied_bytes(&self) -> usize {
+        match self {
+            Self::Appends(appends) => {
+                let changes = appends.decode(appends.sent).into_iter().flatten().flat_map(|(_, changes)| changes);
+                changes.map(|versioned| versioned.change.copied_len()).sum()
+            }
+            Self::Chunk(_) => self.weight(),
+            _ => 0,
+        }
     }
 
     /// Returns the message's approximate size in a frame, in bytes. Keys and values are counted, topologies are
@@ -446,7 +463,8 @@ impl Message {
             Self::Usage { buckets, .. } => {
                 buckets.iter().map(|bucket| 20 + bucket.entries.len() + bucket.ghosts.len()).sum()
             }
-            Self::Hits { positions: numbers, .. } | Self::GivenUp(numbers) => size_of_val(&numbers[..]),
+            Self::Hits { positions: numbers, .. } => size_of_val(&numbers[..]),
+            Self::GivenUp { ids, unawaited } => size_of_val(&ids[..]) + size_of_val(&unawaited[..]),
             Self::Forward(forward) => forward.body.size(),
             Self::ForwardBatch(ForwardBatch { commands: bytes, .. })
             | Self::Replies(ReplyBatch(bytes))

@@ -37,6 +37,7 @@ mod serve;
 pub(crate) mod withdraw;
 
 use std::{
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -70,6 +71,7 @@ use self::{
     },
     near_cache::{NearCache, NearCacheLookup},
     queue::Queues,
+    withdraw::DroppedForward,
 };
 use crate::{
     budget::headroom::Shedding,
@@ -96,6 +98,7 @@ pub(crate) struct Requests {
     pub(crate) queues: Queues,
     pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
+    dropped: Mutex<VecDeque<DroppedForward>>,
     fences: Fences,
     pub(crate) near_cache: NearCache,
     /// Number of the next request that is queued or forwarded.
@@ -205,6 +208,11 @@ impl Envelope {
 
     fn connection(&self, cx: &CallContext<'_>) -> u64 {
         self.origin.connection(cx.shared.config.identity.generation)
+    }
+
+    /// Whether the request is from this connection of this member.
+    fn is_of_client(&self, connection: u64) -> bool {
+        matches!(self.origin, Origin::Client(id) if id.connection == connection)
     }
 
     fn is_costly(&self) -> bool {
@@ -344,6 +352,7 @@ impl Requests {
             queues: Queues::new(config.partitions),
             delayed: Delayed::default(),
             forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.total_reply_credit)),
+            dropped: Mutex::default(),
             fences: Fences::new(config.identity.generation),
             near_cache: NearCache::new(config.near_cache, config.partitions),
             next: AtomicU64::new(0),
@@ -351,9 +360,10 @@ impl Requests {
         }
     }
 
-    /// Returns the number of forwarded and queued requests.
+    /// Returns the number of forwarded, queued and dropped requests.
     pub(crate) fn count(&self) -> usize {
-        self.forwards.lock().count() + self.queues.count()
+        let dropped = self.dropped.lock().len();
+        self.forwards.lock().count() + self.queues.count() + dropped
     }
 
     /// Submits a client's command. Returns `None` if the reply comes later, as an effect.
@@ -482,6 +492,7 @@ impl Requests {
             self.send_commit(&commit, cx);
         }
         self.serve_all_queues(cx);
+        self.return_dropped(cx);
         for request in self.delayed.take_due(cx.now()) {
             self.serve_in_order(request.renewed(cx.clock), cx);
         }

@@ -310,13 +310,14 @@ impl Queues {
         );
     }
 
-    /// Returns all partitions, beginning with the one whose queue is served first.
-    pub(super) fn partitions_in_turn(&self) -> impl Iterator<Item = Partition> {
+    /// Returns the partitions that have a queue, beginning with the one that is served first.
+    pub(super) fn waiting_partitions(&self) -> impl Iterator<Item = Partition> {
         let first = self.first.load(Ordering::Relaxed);
-        (first..self.by_partition.len()).chain(0..first).map(|number| Partition(number as u16))
+        let all = (first..self.by_partition.len()).chain(0..first).map(|number| Partition(number as u16));
+        all.filter(|partition| !self.is_empty(*partition))
     }
 
-    /// Makes [`Self::partitions_in_turn`] begin with this partition.
+    /// Makes [`Self::waiting_partitions`] begin with this partition.
     pub(super) fn resume_at(&self, partition: Partition) {
         self.first.store(partition.index(), Ordering::Relaxed);
     }

@@ -182,10 +182,7 @@ impl Requests {
 
     /// Serves the queued requests of all partitions, as far as possible.
     pub(crate) fn serve_all_queues(&self, cx: &mut CallContext<'_>) {
-        for partition in self.queues.partitions_in_turn() {
-            if self.queues.is_empty(partition) {
-                continue;
-            }
+        for partition in self.queues.waiting_partitions() {
             if cx.effects.work > MAX_WORK_PER_CALL {
                 return self.queues.resume_at(partition);
             }
@@ -197,7 +194,7 @@ impl Requests {
     pub(crate) fn serve_slow_lane(&self, cx: &mut CallContext<'_>) {
         cx.serves_slow_lane = true;
         if cx.shared.slow_lane.begin_serving(cx.now()) {
-            for partition in self.queues.partitions_in_turn().filter(|partition| !self.queues.is_empty(*partition)) {
+            for partition in self.queues.waiting_partitions() {
                 if cx.is_busy() {
                     self.queues.resume_at(partition);
                     break;
@@ -252,11 +249,16 @@ fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Op
     let now = cx.now();
     let is_pipeline_running =
         || cx.shared.slow_lane.is_serving(request.connection(cx), now) && !mutant!("slow_pipeline_times_out");
+    let partitions = &cx.shared.partitions;
+    let is_out_of_room = || {
+        let is_tight = !cx.is_busy() && !partitions.room.fits(2 * partitions.max_value());
+        partitions.is_out_of_room(request.body.cost()) || is_tight
+    };
     if now < request.deadline {
         None
     } else if request.call().is_some() {
         Some(Declined::Conflict.reply())
-    } else if keys.is_empty() && cx.shared.partitions.is_out_of_room(request.body.cost()) {
+    } else if keys.is_empty() && is_out_of_room() {
         Some(growing_too_fast())
     } else if keys.is_empty() && is_pipeline_running() {
         None

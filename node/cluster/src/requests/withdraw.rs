@@ -1,17 +1,17 @@
 //! Takes waiting requests out of their queues: those whose client has given up (rule C10, late writes), and those of
 //! other members for which there is no memory (rule M7, room).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mizuya_store::{
     clock::Millis,
-    commands::command_table::Command,
     entries::{MIN_ADOPTED_VALUE, MIN_SHARED_VALUE},
     partition::Partition,
 };
 
 use super::{Envelope, LATE_AFTER, Requests, queue::Lanes};
 use crate::{
+    budget::headroom::Shedding,
     call::CallContext,
     membership::member::MemberName,
     protocol::{
@@ -19,40 +19,65 @@ use crate::{
         origin::Origin,
     },
     replica::errors::{given_up, growing_too_fast, not_begun},
+    task_resources::slow_tasks::MAX_WAIT,
 };
 
 /// A request of this size is the only unanswered one of its connection, or the last (rule M7, room).
 pub const LONG_REQUEST: usize = MIN_ADOPTED_VALUE;
 
+/// A forward that was not executed, and whose sender doesn't know that yet.
+pub(super) struct DroppedForward {
+    from: MemberName,
+    id: u64,
+    epoch: u64,
+    until: Millis,
+}
+
 impl Requests {
     /// Fails the requests for which a client has waited in vain before it closed its connection. The repetition of such
     /// a write through another member could overtake it, and a slow read would only waste time.
     pub(crate) fn cancel_requests_of(&self, connection: u64, closed: Millis, cx: &mut CallContext<'_>) {
-        let is_given_up = |request: &Envelope| {
-            matches!(request.origin, Origin::Client(id) if id.connection == connection)
-                && request.keeps_order()
-                && closed >= request.arrived + LATE_AFTER
-        };
+        let was_awaited = |arrived: Millis| closed >= arrived + LATE_AFTER;
+        let is_given_up = |it: &Envelope| it.is_of_client(connection) && it.keeps_order() && was_awaited(it.arrived);
         for request in self.withdraw(|lanes| lanes.extract_queued(|it| is_given_up(it) && it.is_plain_write())) {
             cx.reply(request.origin, not_begun(request.partition));
         }
         self.cancel_waiters(is_given_up, cx);
-        let mut ids_by_peer: BTreeMap<MemberName, Vec<u64>> = BTreeMap::new();
+        self.prolong_waiters(|it| it.is_of_client(connection));
+        let mut ids_by_peer: BTreeMap<MemberName, [Vec<u64>; 2]> = BTreeMap::new();
         for (id, peer, sent) in self.forwards.lock().of_connection(connection) {
-            if closed >= sent + LATE_AFTER {
-                ids_by_peer.entry(peer.clone()).or_default().push(id);
-            }
+            let [ids, unawaited] = ids_by_peer.entry(peer.clone()).or_default();
+            if was_awaited(sent) { ids } else { unawaited }.push(id);
         }
-        for (peer, ids) in ids_by_peer {
-            cx.send(&peer, Message::GivenUp(ids));
+        for (peer, [ids, unawaited]) in ids_by_peer {
+            cx.send(&peer, Message::GivenUp { ids, unawaited });
         }
     }
 
-    /// Fails the waiters among these forwards of another member.
-    pub(crate) fn receive_given_up(&self, from: &MemberName, mut ids: Vec<u64>, cx: &mut CallContext<'_>) {
-        ids.sort_unstable();
-        let is_listed = |request: &Envelope| request.id_at(from).is_some_and(|id| ids.binary_search(&id).is_ok());
-        self.cancel_waiters(|request| request.keeps_order() && is_listed(request), cx);
+    /// Does the same for these forwards of another member.
+    pub(crate) fn receive_given_up(
+        &self,
+        from: &MemberName,
+        ids: Vec<u64>,
+        unawaited: Vec<u64>,
+        cx: &mut CallContext<'_>,
+    ) {
+        let [ids, unawaited] = [ids, unawaited].map(BTreeSet::from_iter);
+        let is_in = |ids: &BTreeSet<u64>, request: &Envelope| request.id_at(from).is_some_and(|id| ids.contains(&id));
+        self.cancel_waiters(|request| request.keeps_order() && is_in(&ids, request), cx);
+        self.prolong_waiters(|request| is_in(&unawaited, request));
+    }
+
+    /// Lets the writes of a client that has left at once wait as long as a task may, because it could not repeat them.
+    fn prolong_waiters(&self, is_unawaited: impl Fn(&Envelope) -> bool) {
+        for partition in self.queues.waiting_partitions().filter(|_| !mutant!("unawaited_write_is_refused")) {
+            self.queues.change(partition, |lanes| {
+                let requests = lanes.for_locks.requests.iter_mut().map(|(request, _)| request);
+                for request in requests.filter(|request| request.is_plain_write() && is_unawaited(request)) {
+                    request.deadline = request.arrived + MAX_WAIT;
+                }
+            });
+        }
     }
 
     fn cancel_waiters(&self, is_given_up: impl Fn(&Envelope) -> bool, cx: &mut CallContext<'_>) {
@@ -62,15 +87,20 @@ impl Requests {
         }
     }
 
-    /// Gives a [long](LONG_REQUEST) forward back if it has to wait, because its sender has a copy anyway.
-    pub(super) fn return_long(&self, partition: Partition, from: &MemberName, id: u64, cx: &mut CallContext<'_>) {
+    /// Drops a [long](LONG_REQUEST) forward if it has to wait, because its sender has a copy anyway.
+    pub(super) fn drop_long(&self, partition: Partition, from: &MemberName, id: u64, cx: &mut CallContext<'_>) {
         let is_it = |request: &Envelope| request.keeps_order() && request.id_at(from) == Some(id);
         let Some(request) = self.queues.change(partition, |lanes| lanes.extract(is_it, cx)).pop() else { return };
-        // The next part of an `MSET` may be on its way, and would overtake a repetition.
-        if request.command.is_some_and(Command::is_split_by_key) {
-            cx.reply(request.origin, growing_too_fast());
-        } else {
-            cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(request.epoch) });
+        let until = cx.now() + Shedding::STALL;
+        self.dropped.lock().push_back(DroppedForward { from: from.clone(), id, epoch: request.epoch, until });
+    }
+
+    /// Lets the senders repeat the dropped forwards: the oldest one if there is room, and all that have waited long.
+    pub(super) fn return_dropped(&self, cx: &mut CallContext<'_>) {
+        let mut has_room = !cx.shared.partitions.room.is_full();
+        let mut dropped = self.dropped.lock();
+        while let Some(next) = dropped.pop_front_if(|next| std::mem::take(&mut has_room) || cx.now() >= next.until) {
+            cx.send(&next.from, Message::Forwarded { id: next.id, outcome: Forwarded::NotExecuted(next.epoch) });
         }
     }
 
@@ -88,8 +118,7 @@ impl Requests {
 
     /// Returns what `extract` takes from the queues of all partitions.
     fn withdraw(&self, extract: impl Fn(&mut Lanes) -> Vec<Envelope>) -> Vec<Envelope> {
-        let waiting = self.queues.partitions_in_turn().filter(|partition| !self.queues.is_empty(*partition));
-        waiting.flat_map(|partition| self.queues.change(partition, &extract)).collect()
+        self.queues.waiting_partitions().flat_map(|partition| self.queues.change(partition, &extract)).collect()
     }
 }
 

@@ -91,24 +91,29 @@ struct ScriptTable {
 impl KnownScripts {
     pub(crate) fn remember(&self, source: &[u8]) -> Arc<KnownScript> {
         let sha = Bytes::from(sha(source));
-        let mut table = self.0.lock();
-        if table.bytes > MAX_BYTES {
-            *table = ScriptTable::default();
-        }
-        let ScriptTable { by_sha, bytes } = &mut *table;
         let new = || {
-            *bytes += source.len() + OVERHEAD;
-            let source = Bytes::copy_from_slice(source);
             Arc::new(KnownScript {
                 sha: sha.clone(),
                 names_publish: source.windows(PUBLISH.len()).any(|word| word.eq_ignore_ascii_case(PUBLISH)),
-                source,
+                source: Bytes::copy_from_slice(source),
                 ran_in_one_partition: false.into(),
                 needed_other_partitions: false.into(),
                 is_slow: false.into(),
             })
         };
-        by_sha.entry(sha.clone()).or_insert_with(new).clone()
+        if source.len() > MAX_BYTES {
+            return new();
+        }
+        let mut table = self.0.lock();
+        if table.bytes > MAX_BYTES {
+            *table = ScriptTable::default();
+        }
+        let ScriptTable { by_sha, bytes } = &mut *table;
+        let added = || {
+            *bytes += source.len() + OVERHEAD;
+            new()
+        };
+        by_sha.entry(sha.clone()).or_insert_with(added).clone()
     }
 
     /// Looks up the script that `EVAL`, `EVALSHA` or their `_RO` variants call.

@@ -11,7 +11,7 @@ const FREE_BYTES: usize = 64 << 10;
 pub(crate) struct TaskMemory {
     pub(crate) pool: Pool,
     /// While this is full, reservations can grow only through the overdraft.
-    pub(super) room: Arc<Room>,
+    pub(crate) room: Arc<Room>,
 }
 
 impl TaskMemory {

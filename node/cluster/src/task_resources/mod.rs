@@ -6,7 +6,7 @@ pub(crate) mod known_scripts;
 pub(crate) mod memory;
 pub mod report;
 pub(crate) mod running_scripts;
-mod slow_tasks;
+pub(crate) mod slow_tasks;
 pub(crate) mod stepwise;
 
 use std::{

@@ -10,7 +10,7 @@ use std::{
 };
 
 use async_lock::Semaphore;
-use mizuya_limits::{Pool, Reservation, Room};
+use mizuya_limits::{LARGE_BLOCK, Pool, Reservation, Room};
 use mizuya_store::{clock::Millis, resp::Reply};
 use parking_lot::Mutex;
 
@@ -117,13 +117,14 @@ impl RunningScripts {
     }
 
     /// Reserves a script's heap, of `most` bytes if there is room (rule M7, room). It takes two thirds of what other
-    /// scripts leave, because its result needs memory too.
-    pub(crate) fn reserve_heap(&self, room: &Room, most: usize) -> Reservation {
+    /// scripts leave, because its result needs memory too, and no more than half of what long `arguments` leave.
+    pub(crate) fn reserve_heap(&self, room: &Room, most: usize, arguments: usize) -> Reservation {
         let left = match self.heaps.reserved() {
             // One at a time may overdraw the room, or a small pod could never run the largest script.
             0 if room.free() >= most / 4 => most,
             reserved => room.spare().saturating_sub(reserved) / 3 * 2,
         };
+        let left = if arguments < LARGE_BLOCK { left } else { left.min(room.unclaimed() / 2) };
         self.heaps.count(mutant!("script_heap_ignores_the_room", left, most).clamp(LEAST_HEAP, most))
     }
 

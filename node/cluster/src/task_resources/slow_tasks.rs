@@ -16,7 +16,7 @@ use mizuya_store::clock::Millis;
 use crate::replica::MAX_QUEUE_WAIT;
 
 /// How long a task waits for a slot or for memory, if all clients are patient.
-const MAX_WAIT: Duration = Duration::from_mins(2);
+pub(crate) const MAX_WAIT: Duration = Duration::from_mins(2);
 
 pub(crate) struct SlowTasks {
     /// One for each thread, and one more, because a task also waits for other members.

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::{Headroom, Shedding};
-use mizuya_limits::Allocated;
+use mizuya_limits::{Allocated, Allowance};
 use mizuya_session::{LogLimit, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
@@ -74,6 +74,7 @@ impl Watch {
     ) -> Self {
         let max_bytes = engine.node().memory().max_bytes();
         thread_cache::follow(engine.node().memory().room());
+        engine.node().memory().room().read_resident_with(resident_anonymous);
         Self {
             engine,
             threads,
@@ -124,7 +125,14 @@ impl Watch {
         }
         // The sockets' buffers hold work back and get clients shed, but never cost entries.
         let charged = resident + self.socket_bytes(resident, now);
-        self.headroom.observe(charged, Allocated::measure(), self.engine.node().memory().bytes(), now);
+        let memory = self.engine.node().memory();
+        let replies = if self.headroom.is_short(charged) {
+            self.clients.reply_bytes() + memory.buffered_reply_bytes()
+        } else {
+            0
+        };
+        self.headroom.observe_traffic(memory.room().measure_claims(), replies as u64);
+        self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
         self.throttle_clients(charged, now);
         self.adjust_budget(resident, now);
         let for_long_reads = || self.clients.are_long_reads_stuck(now).then_some(Shedding::Stalled);
@@ -172,7 +180,9 @@ impl Watch {
 
     fn throttle_clients(&mut self, resident: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
-        self.engine.node().memory().room().set(self.headroom.allowance(resident));
+        let allowance = self.headroom.allowance(resident);
+        let ceiling = allowance.ceiling.saturating_sub(self.socket_bytes as usize);
+        self.engine.node().memory().room().set(Allowance { ceiling, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
         self.throttle.allow(self.headroom.read_allowance(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {

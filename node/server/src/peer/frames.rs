@@ -8,6 +8,7 @@ use std::{io, os::fd::AsFd, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mizuya_cluster::protocol::message::Lane;
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
 use socket2::{SockRef, TcpKeepalive};
@@ -34,7 +35,7 @@ const MAX_OPENING_BYTES: usize = 4 << 10;
 const READ_BYTES: usize = 16 << 10;
 const LENGTH_BYTES: usize = 4;
 /// A larger frame has only one message. It is sent in pieces, and the buffer that receives it is not kept.
-pub(super) const LARGE_BYTES: usize = 1 << 20;
+pub(super) const LARGE_BYTES: usize = LARGE_BLOCK;
 
 pub(super) type Frames = Framed<Socket, FrameCodec>;
 

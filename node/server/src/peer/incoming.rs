@@ -20,6 +20,7 @@ use mizuya_cluster::{
         replication::Appends,
     },
 };
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{self as wire, Frame, Opening};
 use parking_lot::Mutex;
@@ -34,7 +35,7 @@ use super::{
     OURSELVES, PeerPort, StreamEvent,
     caller::Caller,
     frames::{Frames, OPENING_TIMEOUT, opening, receive_on_this_thread},
-    large_frames::LargeFrames,
+    large_frames::{claim, next_frame},
 };
 use crate::engine::Engine;
 
@@ -48,7 +49,6 @@ pub(super) struct IncomingStreams {
     /// One permit per open stream, up to [`MAX_STREAMS`].
     places: Arc<Semaphore>,
     open: Mutex<OpenStreams>,
-    large_frames: LargeFrames,
 }
 
 /// Why a stream is refused: a code for programs, and a sentence for people.
@@ -56,12 +56,7 @@ type Refusal = (&'static str, String);
 
 impl IncomingStreams {
     pub(super) fn new(port: PeerPort) -> Self {
-        Self {
-            port,
-            places: Arc::new(Semaphore::new(MAX_STREAMS)),
-            open: Mutex::default(),
-            large_frames: LargeFrames::default(),
-        }
+        Self { port, places: Arc::new(Semaphore::new(MAX_STREAMS)), open: Mutex::default() }
     }
 
     /// Receives messages until the stream ends.
@@ -88,14 +83,11 @@ impl IncomingStreams {
         self.port.engine.links().add_address(&name, from.ip());
         let poison = self.port.engine.poison();
         if !is_control {
-            return poison
-                .guard_task(receive(&self.port, &self.large_frames, &name, generation, frames, Lane::Data))
-                .await;
+            return poison.guard_task(receive(&self.port, &name, generation, frames, Lane::Data)).await;
         }
         let port = self.port.clone();
         let name = name.clone();
-        let large_frames = self.large_frames.clone();
-        let receiving = async move { receive(&port, &large_frames, &name, generation, frames, Lane::Control).await };
+        let receiving = async move { receive(&port, &name, generation, frames, Lane::Control).await };
         AbortOnDropHandle::new(self.port.threads.control().spawn(poison.guard_task(receiving))).await?
     }
 
@@ -124,7 +116,6 @@ impl IncomingStreams {
 
 async fn receive(
     port: &PeerPort,
-    large_frames: &LargeFrames,
     name: &MemberName,
     generation: Generation,
     mut frames: Frames,
@@ -134,9 +125,9 @@ async fn receive(
     let engine = &port.engine;
     engine.links().peer_is_alive(name);
     let mut is_first = true;
-    while let Some(frame) = large_frames.next(&mut frames, engine.node().memory().room()).await {
+    while let Some(frame) = next_frame(&mut frames, engine.node().memory().room()).await? {
         let Frame { messages, datagrams, .. } = frame;
-        let has_entries = apply_messages(engine, name, generation, messages).await;
+        let has_entries = apply_messages(engine, name, generation, messages).await?;
         // The first frame contains a hello, after which this member opens a stream to the peer.
         if std::mem::take(&mut is_first) {
             engine.links().peers_changed.notify_one();
@@ -158,7 +149,7 @@ async fn apply_messages(
     from: &MemberName,
     generation: Generation,
     messages: Vec<wire::Message>,
-) -> bool {
+) -> io::Result<bool> {
     let mut effects = Effects::default();
     let mut clock = engine.clock();
     let received = clock.now;
@@ -167,6 +158,12 @@ async fn apply_messages(
     for encoded in messages {
         let Some(mut message) = decode(encoded, from, received) else { continue };
         has_entries |= matches!(message, Message::Chunk(_));
+        let mut _copies = None;
+        if message.weight() >= LARGE_BLOCK {
+            engine.apply(std::mem::take(&mut effects));
+            _copies = Some(claim(engine.node().memory().room(), message.copied_bytes()).await?);
+            clock = engine.clock();
+        }
         if let Message::Appends(Appends { sent, .. }) = &mut message {
             // The time since the frame arrived must not prolong TTLs (rule W9, time left).
             sent.0 = sent.0.wrapping_add(clock.now.since(received));
@@ -187,7 +184,7 @@ async fn apply_messages(
         }
     }
     engine.apply(effects);
-    has_entries
+    Ok(has_entries)
 }
 
 fn decode(message: wire::Message, peer: &MemberName, now: Millis) -> Option<Message> {

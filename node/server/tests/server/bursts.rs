@@ -85,6 +85,31 @@ mod as_root {
 
     #[test]
     #[ignore = "needs root"]
+    fn full_nodes_survive_each_way_of_writing_the_longest_values() {
+        const SET: &[u8] = b"return redis.call('SET', KEYS[1], ARGV[1])";
+        let pods = Pods::three_full();
+        let long = &vec![b'x'; 19 << 20][..];
+        let comment = &[b"return 1 --", long].concat()[..];
+        let commands: [&[&[u8]]; 6] = [
+            &[b"MSET", b"a", long, b"b", long],
+            &[b"EVAL", b"return #ARGV[1]", b"1", b"a", long],
+            &[b"EVAL", SET, b"1", b"a", long],
+            &[b"EVAL", comment, b"1", b"a"],
+            &[b"SET", b"a", long, b"GET"],
+            &[b"HSET", b"hash", b"short", b"x", b"long", &long[..16 << 20], b"last", b"x"],
+        ];
+        for command in commands {
+            crowd(&pods, 3, |_, mut client| {
+                if let Answer::Line(line) = client.call(command) {
+                    assert!(!line.starts_with('-') || line.starts_with("-OVERLOADED"), "{line}");
+                }
+            });
+            pods.assert_alive();
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn a_full_primary_survives_the_longest_values_from_many_pods_at_once() {
         const PODS: u8 = 8;
         let pods = Pods::start(PODS);

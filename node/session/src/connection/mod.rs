@@ -359,6 +359,10 @@ impl Connection {
         let wanted = if reads { self.wanted_bytes() } else { 0 };
         let mut wait = self.next_read(wanted, socket);
         let is_held_back = wait.is_throttled || wait.read == 0 && wanted > 0;
+        if is_held_back && is_answered && self.is_too_long_for_the_room() {
+            self.session.refuse_input();
+            return Ok(Step::Continue);
+        }
         let delayed_until = self.session.outbox.delayed_until().filter(|_| is_open);
         if is_held_back || self.session.outbox.long_reader.is_some() {
             if self.has_left_line(socket) {
@@ -415,6 +419,13 @@ impl Connection {
             && !self.session.outbox.discards
             && socket.is_closed_by_client()
             && socket.ages().is_none_or(|ages| ages.data >= LATE_AFTER)
+    }
+
+    /// Whether the node has given up reading the rest of a command or transaction.
+    #[cold]
+    fn is_too_long_for_the_room(&self) -> bool {
+        self.reservation.as_ref().is_some_and(|reservation| reservation.lacks_room(self.now()))
+            && self.session.exceeds_one_value(self.input.len())
     }
 
     /// Keeps a connection that waits for memory from being shed as stalled.

@@ -12,7 +12,7 @@ use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
         Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
-        command_table::{Command, CommandId, Cost},
+        command_table::{Command, CommandId, Cost, FEW_ARGS},
         copy_args, http_keys, only_partition,
         request::size_of_args,
     },
@@ -447,7 +447,8 @@ impl Session {
         } else if command.may_take_long() {
             SLOW_COMMAND_WEIGHT
         } else {
-            1
+            // Its primary may have to hold so many values. A longer read has a reservation instead.
+            command.read_args(args).clamp(1, FEW_ARGS) as u32
         };
         let request = SingleRequest { partition, weight, bytes: size_of_args(args) as u32, is_script: false };
         self.outbox.queue.push_single(request, epoch);

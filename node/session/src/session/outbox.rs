@@ -23,7 +23,7 @@ use crate::{
 
 /// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
 pub const MAX_IN_FLIGHT: usize = 1024;
-const MAX_IN_FLIGHT_WHEN_FULL: usize = 16;
+const MAX_IN_FLIGHT_WHEN_FULL: usize = 4;
 
 /// Maximum time that replies wait for the other replies to the same read. Only a stalled command makes them wait that
 /// long.

@@ -14,7 +14,7 @@ use mizuya_store::{
     commands::{
         Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, borrow_args,
         command_table::{self, CommandId},
-        request::unexpected_reply,
+        request::{size_of_args, unexpected_reply},
         transaction::CommandQueue,
     },
     partition::Partition,
@@ -206,7 +206,8 @@ impl Session {
                     if access == Access::Write { ReplyScope::Transaction } else { ReplyScope::Item };
             }
             Output::Command(args) => {
-                if self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
+                let copy = self.claim_copy(size_of_args(&args));
+                if copy.is_none() || self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
                     return Err(Output::Command(args));
                 }
             }

@@ -4,7 +4,7 @@
 //! partition, and commands without a key run on all partitions. Redis Cluster documents this as the command tip
 //! `request_policy`; unlike there, the node does it, so that plain clients need to know nothing about slots.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 use smallvec::SmallVec;
 
@@ -18,6 +18,7 @@ use super::{
     request::size_of_args,
 };
 use crate::{
+    entries::MIN_ADOPTED_VALUE,
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -170,6 +171,11 @@ pub fn split<'a>(
     for (group, position) in groups.zip(0..) {
         let place = u64::from(partition(group[0], partitions)?.0) << 1 | u64::from(is_apart(group[0]));
         placed.push(place << 32 | position);
+    }
+    if command.keys.step > 1 && size_of_args(keyed) >= MIN_ADOPTED_VALUE {
+        // A long part may be repeated after the next one (rule M7, room). So only the last value of a key is kept.
+        let last: BTreeMap<_, _> = keyed.iter().step_by(command.keys.step).zip(0_u32..).collect();
+        placed.retain(|key| last[&keyed[*key as u32 as usize * command.keys.step]] == *key as u32);
     }
     placed.sort_unstable();
     let most_parts = placed.len().min(partitions.into());

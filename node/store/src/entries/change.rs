@@ -197,6 +197,16 @@ impl<'a> Change<'a> {
         if let Self::Put { value, dictionary: Some(_), .. } = self { plain_length(value) } else { self.value_len() }
     }
 
+    /// Returns the bytes that the store copies when it applies the change.
+    pub fn copied_len(&self) -> usize {
+        match self {
+            Self::Put { value: NewValue::Owned(_), .. } => 0,
+            // A member is stored by its name, and by its score.
+            Self::Edit { edit, .. } if edit.kind == Kind::SortedSet => 2 * self.value_len(),
+            _ => self.value_len(),
+        }
+    }
+
     /// Copies key and value, so that the read buffer can be freed. `last` caches the previous call's map name, so that
     /// consecutive changes of one map share an allocation.
     pub fn to_op(&self, last: &mut Bytes) -> Op {

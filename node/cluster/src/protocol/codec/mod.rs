@@ -115,7 +115,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::RelayWanted(target) => Kind::RelayWanted(target.to_string()),
         Message::RelayOffered(target) => Kind::RelayOffered(target.to_string()),
         Message::ReadReply { id, bytes } => Kind::ReadReply(wire::ReadReply { id, bytes }),
-        Message::GivenUp(ids) => Kind::GivenUp(wire::GivenUp { ids }),
+        Message::GivenUp { ids, unawaited } => Kind::GivenUp(wire::GivenUp { ids, unawaited }),
         Message::Inquiry { partition, attempt } => Kind::Inquiry(wire::Inquiry {
             partition: u32::from(partition.0),
             attempt: Some(requests::attempt_out(attempt)),
@@ -196,7 +196,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::RelayWanted(target) => Message::RelayWanted(target.as_str().into()),
         Kind::RelayOffered(target) => Message::RelayOffered(target.as_str().into()),
         Kind::ReadReply(wire::ReadReply { id, bytes }) => Message::ReadReply { id, bytes },
-        Kind::GivenUp(wire::GivenUp { ids }) => Message::GivenUp(ids),
+        Kind::GivenUp(wire::GivenUp { ids, unawaited }) => Message::GivenUp { ids, unawaited },
         Kind::Inquiry(wire::Inquiry { partition, attempt }) => {
             Message::Inquiry { partition: partition_in(partition)?, attempt: requests::attempt_in(attempt)? }
         }

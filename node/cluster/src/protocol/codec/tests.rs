@@ -371,7 +371,7 @@ fn data() -> impl Strategy<Value = Message> {
             attempt: AttemptId { owner, number }
         }),
         any::<(u64, u64)>().prop_map(|(id, bytes)| Message::ReadReply { id, bytes }),
-        any::<[u64; 3]>().prop_map(|ids| Message::GivenUp(ids.to_vec())),
+        any::<[u64; 3]>().prop_map(|ids| Message::GivenUp { ids: ids[..2].to_vec(), unawaited: ids[2..].to_vec() }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
     ]
 }

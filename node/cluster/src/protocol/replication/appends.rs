@@ -81,8 +81,8 @@ impl Appends {
         AppendsReader { records, epoch: 0 }
     }
 
-    /// Decodes the whole message, with an allocation for each append. For tests and traces: a compressed value gets
-    /// a placeholder for its dictionary.
+    /// Decodes the whole message, with an allocation for each append. A compressed value gets a placeholder for its
+    /// dictionary.
     pub fn decode(&self, now: Millis) -> Result<Vec<(Append, Vec<VersionedChange<'_>>)>, Malformed> {
         let mut reader = self.reader(now, &|DictionaryId(id)| Dictionary::new(RuleId(id), &[]).map(Arc::new));
         let mut appends = Vec::new();

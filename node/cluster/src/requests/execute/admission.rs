@@ -1,9 +1,14 @@
 //! Decides whether this member may execute a request on a partition now: it checks the lease, the quorums, the log's
 //! capacity and the memory budget.
 
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_store::{
     clock::Millis,
-    commands::{Access, Args, command_table::Cost, request::KeySet},
+    commands::{
+        Access, Args,
+        command_table::Cost,
+        request::{KeySet, size_of_args},
+    },
     partition::Partition,
     resp::Reply,
 };
@@ -22,6 +27,8 @@ pub(super) struct Requirements<'a> {
     /// Set if the request may store or copy much more than its own size (rule M4, growth).
     pub(super) growth: Option<Cost>,
     pub(crate) args: &'a Args<'a>,
+    /// The part of the arguments that needs memory, if that is known.
+    pub(super) added: Option<&'a [&'a [u8]; 2]>,
 }
 
 impl Requirements<'_> {
@@ -38,7 +45,12 @@ impl Requirements<'_> {
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let writes = self.access == Access::Write;
-        if writes && (!evict_if_needed(self.args, cx) || self.growth.is_some() && partitions.is_growing_too_fast()) {
+        let bytes = if writes { size_of_args(self.args) } else { 0 };
+        // A long request may store nothing, or replace as much. So a tick evicts for what it has really added.
+        let evicts_later = bytes >= LARGE_BLOCK && self.added.is_none() && !mutant!("long_request_evicts_in_advance");
+        let added = if evicts_later { &[] } else { self.added.map_or(self.args, |added| added) };
+        let may_grow = self.growth.is_some() || evicts_later;
+        if writes && (!evict_if_needed(added, cx) || may_grow && partitions.is_growing_too_fast()) {
             return Err(Execution::RetryUntil(deadline));
         }
         if self.growth.is_some_and(|cost| partitions.is_out_of_room(cost)) {
@@ -58,7 +70,7 @@ impl Requirements<'_> {
             return Err(Execution::Locked(KeySet::default()));
         }
         let refusal = match self.access {
-            Access::Write => copy.write_quorum_error(now).or_else(|| too_large(self.args, partitions.budget())),
+            Access::Write => copy.write_quorum_error(now).or_else(|| too_large(bytes, partitions.budget())),
             Access::Read => copy.read_quorum_error(),
         };
         match refusal {
@@ -95,8 +107,7 @@ pub(super) fn evict_if_needed(args: &Args<'_>, cx: &mut CallContext<'_>) -> bool
 }
 
 /// Returns Redis' error if a command could never fit into the memory budget.
-pub(super) fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
-    let bytes: usize = args.iter().map(|arg| arg.len()).sum();
+pub(super) fn too_large(bytes: usize, budget: u64) -> Option<Reply> {
     (bytes as u64 > budget).then(|| Reply::limit("OOM command not allowed when used memory > 'maxmemory'."))
 }
 

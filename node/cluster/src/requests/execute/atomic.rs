@@ -17,13 +17,13 @@ use mizuya_store::{
     resp::{Declined, Reply},
 };
 
-use super::{Terms, admission::Requirements, execute_on_store, publish::publish};
+use super::{NoRoom, Terms, admission::Requirements, execute_on_store, publish::publish};
 use crate::{
     call::CallContext,
     partitions::pinned::Allowance,
     protocol::origin::{Origin, RequestOptions},
     replica::PartitionCopy,
-    requests::{Envelope, Execution, RoutedCommand},
+    requests::{Envelope, Execution, NOT_NOW, RoutedCommand},
 };
 
 /// Why a transaction or script stopped early.
@@ -36,6 +36,11 @@ pub(super) enum Halt {
 
 impl Halt {
     pub(super) const TOO_LARGE: Self = Self::Failed(Declined::TooLarge.reply());
+
+    /// An attempt holds locks, and so must not wait (rule X5, no waiting with locks).
+    pub(super) fn for_memory(copy: &PartitionCopy) -> Self {
+        if copy.is_private() { Self::Failed(NOT_NOW) } else { Self::Locked(KeySet::default()) }
+    }
 }
 
 /// The origin, partition and options for the commands of a transaction or script.
@@ -179,6 +184,7 @@ impl ExecutionBudget {
         let hint = cx.shared.partitions.hint_for(command, routed.options.database, args);
         let terms = Terms { allowance: self.allowance, may_compress: self.compression_work < MAX_COMPRESSION_WORK };
         let done = execute_on_store(origin, copy, RoutedCommand { hint, ..routed }, terms, cx);
+        let done = done.map_err(|NoRoom| Halt::for_memory(copy))?;
         self.compression_work += done.compression_work;
         if done.reply.exceeds_limit() && copy.is_undoable() {
             return Err(Halt::Failed(done.reply));

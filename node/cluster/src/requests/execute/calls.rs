@@ -4,12 +4,13 @@
 //! Only `Lock` ever waits. Every other call is executed or declined immediately, because its attempt may hold locks
 //! that others wait for.
 
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_settings::memory::UNCOMMITTED;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
         command_table::{Cost, FEW_ARGS},
-        request::{AttemptId, Call, CallAction, KeySet, RunReply, Step, Transaction},
+        request::{AttemptId, Call, CallAction, KeySet, RunReply, Step, Transaction, size_of_args},
         transaction::MAX_PROCESSED_BYTES,
     },
     resp::{Declined, Reply},
@@ -189,11 +190,14 @@ fn commit(
     Execution::of(answer_together(copy, origin, reply, before, cx))
 }
 
-/// Frees the memory that the commands of a `Run` will need. Call this without holding a partition lock.
+/// Frees the memory that the commands of a `Run` will need, except for long ones, which may replace as much. Call this
+/// without holding a partition lock.
 fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
     let Some(commands) = call.commands() else { return };
     for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
-        if let Step::Command(_, args) = step {
+        if let Step::Command(_, args) = step
+            && size_of_args(args) < LARGE_BLOCK
+        {
             evict_if_needed(&borrow_args(args), cx);
         }
     }
@@ -222,6 +226,6 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > UNCOMMITTED.of(partitions.max_bytes());
     (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
-        .or_else(|| too_large(&commands.words(), partitions.budget()))
+        .or_else(|| too_large(size_of_args(&commands.words()), partitions.budget()))
         .or_else(|| must_wait.then_some(Declined::NotNow.reply()))
 }

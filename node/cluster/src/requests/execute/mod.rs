@@ -18,6 +18,7 @@ pub mod scripts;
 pub(super) mod transactions;
 
 use bytes::Bytes;
+use mizuya_limits::{Claim, LARGE_BLOCK};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -44,6 +45,9 @@ use crate::{
 
 /// From this length on, looking up a value's predecessor costs less than evicting for it.
 const LONG_VALUE: usize = 64 << 10;
+/// A read of more values waits while the room is exhausted, or one reply for each of a few hundred clients could take
+/// the process to its limit.
+const VALUES_WITHOUT_ROOM: usize = 4;
 
 /// A command whose changes are applied, but possibly not replicated yet.
 pub(super) struct Executed {
@@ -57,6 +61,9 @@ pub(super) struct Executed {
     /// See [`CommandOutcome::compression_work`].
     pub(super) compression_work: usize,
 }
+
+/// A command has had no effect, because its copies of a long value don't fit into the process now (rule M7, room).
+pub(super) struct NoRoom;
 
 /// The limits of a command, which differ inside a transaction or script.
 #[derive(Clone, Copy)]
@@ -96,13 +103,13 @@ pub(super) fn execute(
     }
     if command.access == Access::Read
         && cx.shared.partitions.room.is_exhausted()
-        && cx.shared.outboxes.awaits_fetch(origin)
+        && (command.read_args(args) > VALUES_WITHOUT_ROOM || cx.shared.outboxes.awaits_fetch(origin))
     {
         return Execution::Locked(KeySet::default());
     }
     let added = added_by_long_set(routed, cx);
     let growth = command.may_copy_much(args.len()).then_some(command.cost);
-    let requirements = Requirements { access: command.access, growth, args: added.as_ref().map_or(args, |it| it) };
+    let requirements = Requirements { access: command.access, growth, args, added: added.as_ref() };
     let mut copy = match requirements.admit(partition, deadline, cx) {
         Ok(copy) => copy,
         Err(execution) => return execution,
@@ -117,26 +124,34 @@ pub(super) fn execute(
     let work_before = cx.effects.work;
     let reply = execute_locked(origin, &mut copy, routed, cx);
     cx.shared.slow_lane.count(work_before, cx.effects);
-    reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
+    match reply {
+        Ok(reply) => reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms }),
+        Err(NoRoom) => Execution::Locked(KeySet::default()),
+    }
 }
 
-/// Returns the key of a long `SET` or a relative, and as much of its value as exceeds the one that it replaces. Only
-/// that needs to be evicted.
+/// Returns the key and the value of `SET` or a relative.
+#[inline]
+fn string_set_by(routed: RoutedCommand<'_>) -> Option<[&[u8]; 2]> {
+    match (routed.command.id, routed.args) {
+        (CommandId::Set | CommandId::Getset, [_, key, value, ..])
+        | (CommandId::Mset, [_, key, value])
+        | (CommandId::Setex | CommandId::Psetex, [_, key, _, value]) => Some([key, value]),
+        _ => None,
+    }
+}
+
+/// Returns the key of a long `SET` or a relative, and as much of its value as exceeds the one that it replaces.
 #[inline]
 fn added_by_long_set<'a>(routed: RoutedCommand<'a>, cx: &CallContext<'_>) -> Option<[&'a [u8]; 2]> {
-    let ((CommandId::Set | CommandId::Getset, [_, key, value, ..])
-    | (CommandId::Mset, [_, key, value])
-    | (CommandId::Setex | CommandId::Psetex, [_, key, _, value])) = (routed.command.id, routed.args)
-    else {
-        return None;
-    };
+    let [key, value] = string_set_by(routed)?;
     (value.len() >= LONG_VALUE).then(|| {
         let copy = cx.shared.partitions.lock_to_read(routed.partition);
-        let replaced = match copy.store.peek(map_of(routed, cx.shared), *key, cx.now()).map(|entry| entry.value()) {
+        let replaced = match copy.store.peek(map_of(routed, cx.shared), key, cx.now()).map(|entry| entry.value()) {
             Some(Value::Shared(former)) => former.len().min(value.len()),
             _ => 0,
         };
-        [*key, &value[replaced..]]
+        [key, &value[replaced..]]
     })
 }
 
@@ -173,7 +188,7 @@ pub(super) fn read_from_replica(origin: &Origin, routed: RoutedCommand<'_>, cx: 
     copy.store.no_touch = routed.options.no_touch || routed.command.ignores_values();
     routed.keys().for_each(|key| copy.record_hit(map, key));
     copy.store.no_touch = false;
-    Some(execute_on_store(origin, &mut copy, routed, Terms::ALONE, cx).reply)
+    execute_on_store(origin, &mut copy, routed, Terms::ALONE, cx).ok().map(|done| done.reply)
 }
 
 /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
@@ -183,11 +198,11 @@ fn execute_locked(
     copy: &mut PartitionCopy,
     routed: RoutedCommand<'_>,
     cx: &mut CallContext<'_>,
-) -> Option<Reply> {
+) -> Result<Option<Reply>, NoRoom> {
     let command = routed.command;
     let clock = cx.clock;
     let before = copy.last().sequence;
-    let Executed { reply, last_change, changes, .. } = execute_on_store(origin, copy, routed, Terms::ALONE, cx);
+    let Executed { reply, last_change, changes, .. } = execute_on_store(origin, copy, routed, Terms::ALONE, cx)?;
     if let Some(sequence) = last_change {
         // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
         if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
@@ -197,9 +212,9 @@ fn execute_locked(
         if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
             || command.id == CommandId::Del && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
         {
-            return Some(reply);
+            return Ok(Some(reply));
         }
-        return copy.answer_write(origin, reply, sequence, clock.now);
+        return Ok(copy.answer_write(origin, reply, sequence, clock.now));
     }
     // A write that changes nothing still waits for the replicas. Otherwise an earlier, unreplicated removal could
     // be lost after this write has reported the key as missing.
@@ -221,7 +236,7 @@ fn execute_locked(
     } else {
         copy.release_events(cx.effects);
     }
-    reply
+    Ok(reply)
 }
 
 /// Runs a command and applies its changes, without waiting for replicas.
@@ -231,7 +246,7 @@ pub(super) fn execute_on_store(
     routed: RoutedCommand<'_>,
     Terms { allowance, may_compress }: Terms,
     cx: &mut CallContext<'_>,
-) -> Executed {
+) -> Result<Executed, NoRoom> {
     let RoutedCommand { command, args, hint, .. } = routed;
     let clock = cx.clock;
     let random = cx.random;
@@ -257,12 +272,20 @@ pub(super) fn execute_on_store(
         samples: &protection.samples,
     };
     let mut outcome = CommandOutcome::default();
+    // Any other write may copy its arguments into its changes.
+    let copies_args = command.access == Access::Write && string_set_by(routed).is_none();
+    let claim = partitions.claim(if copies_args { size_of_args(args) } else { 0 }).ok_or(NoRoom)?;
     copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
     let reply = commands::execute(command, args, &mut copy.store, &context, &mut outcome);
     copy.store.no_touch = false;
+    drop(claim);
     if cfg!(debug_assertions) && (copy.has_locks() || copy.is_private()) {
         check_locks(copy, routed, &outcome);
     }
+    let written: usize = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
+    let copied = copied_by(&outcome.changes, copy, clock.now);
+    let is_long = written + copied >= LARGE_BLOCK;
+    let _claim = if is_long { Some(claim_for_changes(&mut outcome.changes, &reply, routed, copy, cx)?) } else { None };
     copy.counts.count(&outcome);
     protection.count(&rules, &outcome);
     let compression_work = outcome.compression_work;
@@ -271,7 +294,7 @@ pub(super) fn execute_on_store(
         let map = routed.options.database.map(&partitions.default_map);
         let allowance = if takes_from_pinned(&rules, command, map, args) { Allowance::Reserve } else { allowance };
         if partitions.refuses_pinned(copy, command, &outcome.changes, allowance) {
-            return Executed::unchanged(commands::pinned_memory_full());
+            return Ok(Executed::unchanged(commands::pinned_memory_full()));
         }
     }
     let is_watched = partitions.events.watches_changes();
@@ -285,17 +308,19 @@ pub(super) fn execute_on_store(
         partitions.count_reply(reply.size_hint());
     }
     if outcome.changes.is_empty() {
-        return Executed::unchanged(reply);
+        return Ok(Executed::unchanged(reply));
     }
-    let written: usize = outcome.changes.iter().map(|change| change.plain_len() + copy.also_written_by(change)).sum();
     cx.effects.work += written / 4;
-    let may_grow = command.cost == Cost::Large && !copy.is_private();
-    let growth = if may_grow { written + copied_by(&outcome.changes, copy, clock.now) } else { 0 };
-    if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut outcome.changes[..]) {
-        value.adopt(owner, size_of_args(args));
-    }
+    // Nothing was evicted for these: see `Requirements::admit`.
+    let evicts_later = is_long && (copy.is_undoable() || string_set_by(routed).is_none());
+    let may_grow = (command.cost == Cost::Large || evicts_later) && !copy.is_private();
+    let growth = if may_grow { written + copied } else { 0 };
     let changes = outcome.changes.len();
-    let sequence = partitions.apply_within_budget(copy, outcome.changes, random);
+    let sequence = if evicts_later {
+        partitions.accounted(copy, |copy| copy.apply_and_log(outcome.changes))
+    } else {
+        partitions.apply_within_budget(copy, outcome.changes, random)
+    };
     partitions.count_growth(growth);
     if is_watched {
         copy.announcer().queue_command_messages();
@@ -306,7 +331,24 @@ pub(super) fn execute_on_store(
     if command.id == CommandId::Flushall && !mutant!("dictionary_outlives_a_flush") {
         protection.compression.forget();
     }
-    Executed { reply, last_change: Some(sequence), changes, written, compression_work }
+    Ok(Executed { reply, last_change: Some(sequence), changes, written, compression_work })
+}
+
+/// Lets a long value keep its buffer if it can, and claims the memory for all else that the changes copy. A reply that
+/// keeps the former value counts too, or no frame of a peer might fit until the client has read it.
+#[cold]
+fn claim_for_changes(
+    changes: &mut [Change<'_>],
+    reply: &Reply,
+    routed: RoutedCommand<'_>,
+    copy: &PartitionCopy,
+    cx: &CallContext<'_>,
+) -> Result<Claim, NoRoom> {
+    if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut *changes) {
+        value.adopt(owner, size_of_args(routed.args));
+    }
+    let copied: usize = changes.iter().map(|change| change.copied_len() + copy.also_written_by(change)).sum();
+    cx.shared.partitions.claim(copied + copied_by(changes, copy, cx.now()) + reply.size_hint()).ok_or(NoRoom)
 }
 
 /// Returns the length of the string that a patch has to copy, because a reply or the log still shares it.

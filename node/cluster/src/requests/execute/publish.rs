@@ -43,7 +43,7 @@ pub(super) fn execute_publish(
     cx: &mut CallContext<'_>,
 ) -> Execution {
     // A message is not stored, so its arguments need no memory.
-    let requirements = Requirements { access: Access::Write, growth: None, args: &[] };
+    let requirements = Requirements { access: Access::Write, growth: None, args: &[], added: None };
     let mut copy = match requirements.admit(routed.partition, deadline, cx) {
         Ok(copy) => copy,
         Err(execution) => return execution,

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use mizuya_script::{Call, Limits};
+use mizuya_script::{Call, Limits, SOURCE_COPIES};
 use mizuya_store::{
     commands::{
         borrow_args,
@@ -85,21 +85,25 @@ impl Invocation<'_> {
             let overtime_until = (cx.shared.config.timing.replica_timeout / 2).min(MAX_OVERTIME);
             Limits { overtime_until, ..Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value()) }
         };
-        let heap = running.reserve_heap(&cx.shared.partitions.room, limits.memory);
+        let for_memory = Halt::for_memory(copy);
+        // The interpreter makes these before the script begins.
+        let copies = size_of_args(keys) + size_of_args(args) + SOURCE_COPIES * source.len();
+        let mut arguments = cx.shared.partitions.claim(copies);
+        let heap = running.reserve_heap(&cx.shared.partitions.room, limits.memory, copies);
         let is_heap_reduced = heap.amount() < limits.memory;
-        // An attempt holds locks, and so must not wait (rule X5, no waiting with locks).
-        let for_memory = if copy.is_private() { Halt::Failed(NOT_NOW) } else { Halt::Locked(KeySet::default()) };
-        if is_heap_reduced && running.hungry.is(source, clock.now) {
+        if arguments.is_none() || is_heap_reduced && running.hungry.is(source, clock.now) {
             return Err(for_memory);
         }
         let limits = Limits { memory: heap.amount(), ..limits };
         cx.random = mix(cx.random);
         let call = Call { text: source, keys, args, limits, random: cx.random };
         let mut locked = None;
+        let mut lacked_room = false;
         if allows_oom(source) {
             budget.allowance = Allowance::Reserve;
         }
         let ran = mizuya_script::run(call, &task_resources.interrupt, |args| {
+            arguments = None;
             let command = match calls.resolve(args, &cx.shared.partitions.protection.rules()) {
                 Ok(command) => command,
                 Err(reply) => return Ok(reply),
@@ -119,6 +123,7 @@ impl Invocation<'_> {
             }
             let routed = scope.in_database(calls.database).route(command, args);
             let result = budget.execute_for_script(copy, origin, routed, cx);
+            lacked_room = matches!(result, Err(Halt::Locked(_)));
             let partitions = &cx.shared.partitions;
             let map = calls.database.map(&partitions.default_map);
             if takes_from_pinned(&partitions.protection.rules(), command, map, args)
@@ -128,11 +133,12 @@ impl Invocation<'_> {
             }
             result.map_err(|halt| match halt {
                 Halt::Failed(refusal) if refusal.promises_no_effect() || refusal.exceeds_limit() => refusal,
-                _ => Reply::error("ERR the script read or rewrote too much data and was aborted"),
+                Halt::Locked(_) => NOT_NOW,
+                Halt::Failed(_) => Reply::error("ERR the script read or rewrote too much data and was aborted"),
             })
         });
         cx.effects.work += ran.work;
-        if ran.lacked_memory && is_heap_reduced {
+        if lacked_room || ran.lacked_memory && is_heap_reduced {
             running.hungry.set(source, clock.now + ran.duration);
             return Err(for_memory);
         }
@@ -179,7 +185,7 @@ pub(crate) fn try_local_script(
     let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
     words.extend_from_slice(arguments.keys);
     words.extend_from_slice(arguments.args);
-    let requirements = Requirements { access, growth: Some(Cost::Large), args: &words };
+    let requirements = Requirements { access, growth: Some(Cost::Large), args: &words, added: None };
     let scope = Scope { origin: &Origin::Client(request_id), partition, options };
     let cx = &mut batch.call(shared, effects);
     if cx.is_busy() {

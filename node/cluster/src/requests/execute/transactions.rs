@@ -1,6 +1,7 @@
 //! Transactions and scripts of one partition. They run under its lock, so their intermediate states are invisible (rule
 //! C3, several keys; rule C6, scripts).
 
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
@@ -34,12 +35,14 @@ pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> 
     let reads_much = || matches!(body, Request::Transaction(it) if it.read_args() > FEW_ARGS);
     let cost = body.cost();
     let may_grow = cost == Cost::Large || cx.shared.partitions.is_out_of_room(cost) && reads_much();
-    let requirements = Requirements { access: body.access(), growth: may_grow.then_some(cost), args: &words };
+    let requirements =
+        Requirements { access: body.access(), growth: may_grow.then_some(cost), args: &words, added: None };
+    let bytes = size_of_args(&words);
     let scope = Scope::of(request);
     scope.execute_atomically(requirements, request.deadline, cx, |copy, cx| match body {
         Request::Script(script) => {
             copy.begin_undoable();
-            run_sent_script(copy, scope, script, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
+            run_sent_script(copy, scope, script, &mut ExecutionBudget::new(bytes, cx), cx)
         }
         Request::Transaction(transaction) => {
             if let Some(keys) = copy.has_locks().then(|| transaction.keys())
@@ -47,7 +50,8 @@ pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> 
             {
                 return Err(Halt::Locked(keys));
             }
-            if transaction.at_limit == AtLimit::Undo || cx.shared.partitions.protection.rules().pin_keys() {
+            let may_halt = transaction.at_limit == AtLimit::Undo || bytes >= LARGE_BLOCK;
+            if may_halt || cx.shared.partitions.protection.rules().pin_keys() {
                 copy.begin_undoable();
             }
             execute_steps(copy, scope, transaction, cx)
@@ -96,6 +100,7 @@ pub(super) fn execute_steps(
         match result {
             Ok(reply) if budget.reply_bytes <= max_reply_bytes => replies.push(reply),
             Err(Halt::Failed(reply)) if reply.exceeds_limit() => return Err(Halt::Failed(reply)),
+            Err(halt @ Halt::Locked(_)) if copy.is_undoable() => return Err(halt),
             Err(halt) if !stops => return Err(halt),
             _ => break,
         }

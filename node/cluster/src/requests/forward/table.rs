@@ -273,9 +273,7 @@ impl Forwards {
 
     /// Returns the unanswered forwards of a connection: the id of each, its receiver, and the arrival of its request.
     pub(crate) fn of_connection(&self, connection: u64) -> impl Iterator<Item = (u64, &MemberName, Millis)> {
-        let is_of_it =
-            move |request: &Envelope| matches!(request.origin, Origin::Client(id) if id.connection == connection);
-        let single = self.open.iter().filter(move |(_, open)| is_of_it(&open.request));
+        let single = self.open.iter().filter(move |(_, open)| open.request.is_of_client(connection));
         let batched = self.batches.iter().flat_map(move |(first_id, OpenBatch { commands, sent, .. })| {
             let entries = commands.entries.iter().take_while(move |entry| entry.request_id.connection == connection);
             let unanswered = entries.zip(0..).filter(|(entry, _)| !entry.has_left_batch);
