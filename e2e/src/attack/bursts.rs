@@ -4,16 +4,18 @@
 use super::client::{RawClient, bulk, command};
 use super::evictions::{self, Evictions};
 use super::keys::{delete, store};
-use super::{MIB, Target, repeat};
+use super::{Fullness, MIB, Target, repeat};
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const OVERLOAD_TIME: Duration = Duration::from_mins(1);
+/// How long a full node may go on evicting for the keys that were stored, because it waits for their pages.
+const EVICTION_TIME: Duration = Duration::from_secs(5);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command that all clients of a crowd repeat.
@@ -27,6 +29,12 @@ pub(super) enum Work {
     Build(usize),
     /// `SET` of one key to a value of so many bytes.
     Overwrite(usize),
+    /// The same in a script.
+    Pass(usize),
+    /// The same with `GET`.
+    Swap(usize),
+    /// The same with `HSET` of one field.
+    Field(usize),
     /// `SINTERCARD` of two sets with so many members.
     Intersect(usize),
     /// The same with the sets in two slots.
@@ -70,6 +78,21 @@ impl Crowd {
                 let keys = store(target, name, 1, bytes).await?;
                 (command(&[b"SET", keys[0].as_bytes(), &vec![b'y'; bytes]]), ("+OK".to_owned(), 0), keys)
             }
+            Work::Pass(bytes) => {
+                let keys = store(target, name, 1, bytes).await?;
+                let script = b"return redis.call('SET', KEYS[1], ARGV[1])";
+                (command(&[b"EVAL", script, b"1", keys[0].as_bytes(), &vec![b'y'; bytes]]), ("+OK".to_owned(), 0), keys)
+            }
+            Work::Swap(bytes) => {
+                let keys = store(target, name, 1, bytes).await?;
+                let request = command(&[b"SET", keys[0].as_bytes(), &vec![b'y'; bytes], b"GET"]);
+                (request, (format!("${bytes}"), bytes + 2), keys)
+            }
+            Work::Field(bytes) => {
+                let request = command(&[b"HSET", name.as_bytes(), b"field", &vec![b'y'; bytes]]);
+                RawClient::open(target.addresses[0]).await?.expect(&request, ":1\r\n").await?;
+                (request, (":0".to_owned(), 0), vec![name.to_owned()])
+            }
             Work::Compute(count) => {
                 let script = format!("local sum = 0 for n = 1, {count} do sum = sum + n end return 1");
                 (command(&[b"EVAL", script.as_bytes(), b"0"]), (":1".to_owned(), 0), vec![])
@@ -87,7 +110,7 @@ impl Crowd {
                 (with_keys(&[b"SINTERCARD", b"2"], &keys), (format!(":{count}"), 0), keys)
             }
         };
-        let may_be_refused = matches!(work, Work::Build(_) | Work::Intersect(_) | Work::Combine(_) | Work::Compute(_));
+        let may_be_refused = !matches!(work, Work::Read(..) | Work::List(_) | Work::Overwrite(_));
         Ok(Self { clients, request, reply, may_be_refused, keys })
     }
 
@@ -144,6 +167,14 @@ pub(super) async fn run(target: &Target, mix: &[(usize, Work)]) -> Result<()> {
     run_with(target, mix, None, async |crowd| crowd.run(target).await).await
 }
 
+/// Replaces a value near the maximum size in each of the ways that copy it.
+pub(super) async fn copy_long_values(target: &Target) -> Result<()> {
+    for work in [Work::Pass, Work::Swap, Work::Field] {
+        run(target, &[(12, work(target.large_value_bytes / 2 * 3))]).await?;
+    }
+    Ok(())
+}
+
 /// Runs a mix of up to three crowds, which the target's seed chooses together with a CPU limit.
 pub(super) async fn run_random(target: &Target) -> Result<()> {
     let mut random = StdRng::seed_from_u64(target.seed);
@@ -169,6 +200,9 @@ async fn run_with(
     let mut crowds = Vec::new();
     for (number, (clients, work)) in mix.iter().enumerate() {
         crowds.push(Crowd::prepare(target, &format!("crowd{number}"), *clients, *work).await?);
+    }
+    if target.fullness == Fullness::Full {
+        sleep(EVICTION_TIME).await;
     }
     let evictions = Evictions::begin(target).await?;
     target.cpu_quotas.set(millicores)?;

@@ -349,6 +349,11 @@ pub(super) const ALL: &[Attack] = &[
         },
     },
     Attack {
+        name: "burst: 12 clients use scripts, SET GET and HSET on a long value",
+        outcome: KEYS_KEPT,
+        run: |target| bursts::copy_long_values(target).boxed_local(),
+    },
+    Attack {
         name: "burst: 100 clients overwrite 1 MiB",
         outcome: KEYS_KEPT,
         run: |target| bursts::run(target, &[(100, Work::Overwrite(MIB))]).boxed_local(),

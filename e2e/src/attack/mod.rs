@@ -307,7 +307,10 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &mut Target, runs: &[(&
 /// attack's.
 fn run_at_low_priority(attack: &Attack, target: &Target) -> Result<Result<()>> {
     let run = || {
-        rustix::process::nice(ATTACK_NICENESS)?;
+        // These keep all cores busy, so that their clients would stop reading, and be shed.
+        if !attack.limits_cpu() {
+            rustix::process::nice(ATTACK_NICENESS)?;
+        }
         let run = async { timeout(ATTACK_TIMEOUT, (attack.run)(target)).await.context("the attack never ended")? };
         anyhow::Ok(Builder::new_current_thread().enable_all().build()?.block_on(run))
     };
