@@ -10,7 +10,8 @@ use std::{cell::RefCell, time::Duration};
 use bytes::Bytes;
 use corosensei::{Coroutine, CoroutineResult, Yielder, stack::DefaultStack};
 use mizuya_store::{
-    commands::{borrow_args, copy_args, request::Script},
+    commands::{Args, borrow_args, copy_args, request::Script},
+    entries::MIN_ADOPTED_VALUE,
     resp::Reply,
 };
 
@@ -52,6 +53,16 @@ pub struct Suspendable {
 // pools are used outside of the coroutine only.
 unsafe impl Send for Suspendable {}
 
+/// Copies the arguments of a command, but shares a long one that the script has got from its client.
+fn share_or_copy(args: &Args<'_>, of_script: &[Bytes]) -> Vec<Bytes> {
+    let is_long = |arg: &[u8]| arg.len() >= MIN_ADOPTED_VALUE;
+    if !args.iter().any(|arg| is_long(arg)) {
+        return copy_args(args);
+    }
+    let shared = |arg: &[u8]| is_long(arg).then(|| of_script.iter().find(|own| *own == arg).cloned()).flatten();
+    args.iter().map(|arg| shared(arg).unwrap_or_else(|| Bytes::copy_from_slice(arg))).collect()
+}
+
 impl Suspendable {
     /// Prepares a run, which the first [`Self::resume`] starts. `random` seeds `math.random`.
     ///
@@ -78,7 +89,7 @@ impl Suspendable {
             let call = Call { text: &script.source, keys: &keys, args: &args, limits, random };
             let ran = interpreter.within(limits, |interpreter| {
                 interpreter.run(call, &mut |args, reply_use| {
-                    watch.suspended(|| suspend(ScriptProgress::Command(copy_args(args), reply_use)))
+                    watch.suspended(|| suspend(ScriptProgress::Command(share_or_copy(args, &script.args), reply_use)))
                 })
             });
             watch.pause.take();

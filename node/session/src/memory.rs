@@ -119,6 +119,8 @@ pub struct ClientMemory {
     pub(crate) in_flight: Account,
     /// Bytes received and not yet answered.
     received: Pool,
+    /// The same with the overdraft, but without commands that wait for the node to evict.
+    in_transit: Pool,
     /// Counts the connections that wait for `received`.
     waiting: Pool,
     watched: Pool,
@@ -135,6 +137,7 @@ impl ClientMemory {
             long_reads: Arc::default(),
             in_flight: Account::new(0),
             received: Pool::default(),
+            in_transit: Pool::default(),
             waiting: Pool::default(),
             watched: Pool::default(),
         };
@@ -151,8 +154,12 @@ impl ClientMemory {
         self.in_flight.resize((limit / MIN_SHARED_VALUE).min(MAX_REQUESTS) * REQUEST_CHARGE, 0);
     }
 
-    /// Returns the bytes of all unread replies.
-    pub fn reply_bytes(&self) -> usize {
+    /// Returns the bytes of unread replies and long commands, which are never lasting.
+    pub fn bytes_in_transit(&self) -> usize {
+        self.reply_bytes() + self.in_transit.reserved()
+    }
+
+    fn reply_bytes(&self) -> usize {
         self.replies.bytes.load(Ordering::Relaxed)
     }
 
@@ -221,6 +228,7 @@ impl ClientMemory {
 pub(crate) struct InputReservation {
     memory: Arc<ClientMemory>,
     reserved: Reservation,
+    in_transit: Reservation,
     /// The deadline for the client to make progress.
     until: Millis,
     waiting: Option<Waiting>,
@@ -236,8 +244,8 @@ struct Waiting {
 
 impl InputReservation {
     pub(crate) fn new(memory: &Arc<ClientMemory>, now: Millis) -> Self {
-        let reserved = memory.received.empty();
-        Self { reserved, memory: memory.clone(), until: now + MAX_STALL, waiting: None, without_room: None }
+        let [reserved, in_transit] = [&memory.received, &memory.in_transit].map(Pool::empty);
+        Self { reserved, in_transit, memory: memory.clone(), until: now + MAX_STALL, waiting: None, without_room: None }
     }
 
     /// Tries to grow the reservation to `bytes` in total, without waiting.
@@ -268,6 +276,11 @@ impl InputReservation {
         }
         let fits = self.memory.room.fits(bytes) || mutant!("input_leaves_no_room_for_its_copy");
         self.without_room = (!fits).then(|| self.without_room.unwrap_or(now));
+        if fits {
+            self.in_transit.try_grow(bytes, usize::MAX);
+        } else {
+            self.in_transit.shrink(0);
+        }
         fits
     }
 
@@ -284,6 +297,7 @@ impl InputReservation {
     /// Shrinks the reservation to `bytes`.
     pub(crate) fn shrink(&mut self, bytes: usize) {
         self.reserved.shrink(bytes);
+        self.in_transit.shrink(bytes);
     }
 
     /// Extends the deadline after the client has sent or read `bytes`.

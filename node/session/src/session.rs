@@ -33,7 +33,7 @@ mod waits;
 use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
-use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
+use mizuya_cluster::{Shedding, effects::LongReply, protocol::origin::RequestId};
 use mizuya_limits::{Claim, LARGE_BLOCK};
 use mizuya_store::{
     clock::Millis,
@@ -113,6 +113,8 @@ pub(crate) struct Session {
     yields: bool,
     /// The next command waits, because a copy of it doesn't fit into the process.
     lacks_room: bool,
+    /// Since when it has done so.
+    without_room: Option<Millis>,
 }
 
 impl Session {
@@ -137,6 +139,7 @@ impl Session {
             has_unprocessed_input: false,
             yields: false,
             lacks_room: false,
+            without_room: None,
         }
     }
 
@@ -161,9 +164,8 @@ impl Session {
 
     /// Answers a command that has not arrived completely, and closes the connection.
     pub(crate) fn refuse_input(&mut self) {
-        let reason = "the command or transaction is too long for the free memory; send it in several parts";
         self.transaction = TransactionState::default();
-        self.answer(Reply::not_executed(Obstacle::Overloaded, reason));
+        self.answer(too_long_for_the_room());
         self.outbox.close(CloseState::Refused);
     }
 
@@ -258,8 +260,7 @@ impl Session {
     pub(crate) fn report_held_bytes(&self, input_bytes: usize) {
         let mut commands = input_bytes + self.pending_request_bytes();
         let awaits_client = || self.is_answered() && !self.has_unprocessed_input || self.outbox.has_output();
-        let may_never_fit = self.lacks_room && self.exceeds_one_value(input_bytes);
-        if commands > SMALL_COMMAND && !((may_never_fit || awaits_client()) && self.client.is_stalled(self.now())) {
+        if commands > SMALL_COMMAND && !(awaits_client() && self.client.is_stalled(self.now())) {
             commands = SMALL_COMMAND;
         }
         commands += self.parser.allocated_bytes();
@@ -267,7 +268,7 @@ impl Session {
         let elsewhere = self.outbox.queue.remote_bytes().min(promised);
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
-        let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0 && !may_never_fit;
+        let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0;
         self.client.set_held(bytes, awaits_node, || self.port.backend.clock().now);
     }
 
@@ -348,10 +349,18 @@ impl Session {
             batch.context.expect(group.commands.len());
             for parsed in &group.commands {
                 let may_start = self.accepts_commands() && !batch.effects.exceeds_time_slice();
-                let Some(_copy) = may_start.then(|| self.claim_copy(parsed.length)).flatten() else {
-                    // The rest of the group is parsed again later.
-                    self.parser.reset();
-                    break;
+                let _copy = match if may_start { self.claim_copy(parsed.footprint()) } else { Err(Dispatch::MustWait) }
+                {
+                    Ok(claim) => claim,
+                    Err(Dispatch::Accepted) => {
+                        taken += parsed.length;
+                        continue;
+                    }
+                    Err(Dispatch::MustWait) => {
+                        // The rest of the group is parsed again later.
+                        self.parser.reset();
+                        break;
+                    }
                 };
                 if is_observed && let Some((command, args)) = group.resolve(parsed) {
                     self.observe(&mut batch, command, args);
@@ -391,20 +400,32 @@ impl Session {
         taken
     }
 
-    /// Claims the memory for a copy of the next command (rule M7, room).
+    /// Claims the memory for a copy of the next command (rule M7, room). Without it, the command has to wait, or it has
+    /// been refused.
     #[inline]
-    fn claim_copy(&mut self, bytes: usize) -> Option<Claim> {
-        let claim = self.port.memory.room.claim(bytes);
-        if claim.is_none() {
-            self.lacks_room = true;
-        }
-        claim
+    fn claim_copy(&mut self, bytes: usize) -> Result<Claim, Dispatch> {
+        let Some(claim) = self.port.memory.room.claim(bytes) else { return Err(self.wait_for_room(bytes)) };
+        self.without_room = None;
+        Ok(claim)
     }
 
-    /// Whether the commands are longer than one with a single value. That one may wait for memory until it counts as
+    #[cold]
+    fn wait_for_room(&mut self, bytes: usize) -> Dispatch {
+        let now = self.now();
+        if now < *self.without_room.get_or_insert(now) + Shedding::STALL || !self.exceeds_one_value(bytes) {
+            self.lacks_room = true;
+            return Dispatch::MustWait;
+        }
+        self.without_room = None;
+        self.transaction.refuse();
+        self.answer(too_long_for_the_room());
+        Dispatch::Accepted
+    }
+
+    /// Whether commands are longer than one with a single value. That one may wait for memory until it counts as
     /// lasting, and the node evicts for it.
-    pub(crate) fn exceeds_one_value(&self, input_bytes: usize) -> bool {
-        input_bytes + self.pending_request_bytes() > self.port.backend.node().max_value() + LARGE_BLOCK
+    pub(crate) fn exceeds_one_value(&self, bytes: usize) -> bool {
+        bytes > self.port.backend.node().max_value() + LARGE_BLOCK
     }
 
     /// Handles what has happened since the last commands: replies, pushes and changes of users.
@@ -557,6 +578,11 @@ impl Session {
     fn next_database(&self) -> Database {
         self.transaction.selected_database().unwrap_or(self.database)
     }
+}
+
+fn too_long_for_the_room() -> Reply {
+    let reason = "the command or transaction is too long for the free memory; send it in several parts";
+    Reply::not_executed(Obstacle::Overloaded, reason)
 }
 
 impl Drop for Session {

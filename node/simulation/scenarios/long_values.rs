@@ -102,9 +102,10 @@ fn input_that_leaves_no_room_for_its_copy_is_refused_unless_it_has_one_value() {
 fn a_long_request_evicts_only_for_what_it_adds() {
     let mut hosts = Hosts::new(4);
     let long = "x".repeat(3 * MIB / 2);
-    let writes: [&[&[&str]]; 6] = [
-        &[&["HSET", "{t}hash", "field", &long]],
+    let writes: [&[&[&str]]; 7] = [
+        &[&["HSET", "{t}hash", "field", &long, "field", &long]],
         &[&["DEL", "{t}list"], &["RPUSH", "{t}list", &long]],
+        &[&["LMOVE", "{t}list", "{t}list", "LEFT", "RIGHT"]],
         &[&["LSET", "{t}list", "0", &long]],
         &[&["EVAL", INCREMENT_AND_SET, "2", "{t}count", "{t}value", &long]],
         &[&["MULTI"], &["SET", "{t}value", &long], &["EXEC"]],

@@ -167,12 +167,14 @@ fn give_up_a_slow_write(host: usize) {
 
 #[test]
 fn slow_writes_of_clients_that_leave_at_once_run_however_long_they_wait() {
-    for host in [0, 1] {
+    for (host, is_script) in [(0, false), (1, false), (1, true)] {
         let mut set = SlowSet::new(13);
         let names: Vec<_> = (0..40).map(|number| format!("left{number}")).collect();
         for name in &names {
             let write = set.write(name);
-            let socket = set.cluster.send_lines(host, &write);
+            // A new script is stored first, so its request begins after the close.
+            let script = format!("EVAL redis.call(unpack(ARGV))--{name} 1 {} {write}", set.key);
+            let socket = set.cluster.send_lines(host, if is_script { &script } else { &write });
             set.cluster.close_socket(socket);
         }
         set.cluster.run_for(50 * SLOW_MILLIS);

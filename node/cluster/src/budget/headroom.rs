@@ -200,11 +200,11 @@ impl Headroom {
         if self.is_near_limit(resident) { 0 } else { (self.ceiling().limit - resident) / 2 }
     }
 
-    /// Records the claims, and the bytes of the replies that clients have yet to read.
-    pub fn observe_traffic(&mut self, claimed: Claimed, replies: u64) {
+    /// Records the claims, and the bytes of clients' commands and unread replies.
+    pub fn observe_traffic(&mut self, claimed: Claimed, of_clients: u64) {
         self.claimed = claimed.now;
         // A long value of the node's own client, and one of a peer.
-        self.in_transit = 2 * claimed.largest + replies;
+        self.in_transit = 2 * claimed.largest + of_clients;
     }
 
     /// Records what the process has allocated, of which `accounted` bytes are entries. Call this before the methods

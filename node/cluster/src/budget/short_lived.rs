@@ -3,8 +3,8 @@
 //! Besides entries, a process allocates lasting things, such as connections and subscriptions, and short-lived ones,
 //! such as replies. The sizes alone don't tell them apart, because overload can last too. But a full
 //! [`Room`](mizuya_limits::Room) admits no new work, so short-lived memory soon drains from it. What keeps it full for
-//! a whole [`PERIOD`] is lasting, unless it is known to be in transit: replies drain only as fast as their clients
-//! read, and one long value at a time passes even a full room.
+//! a whole [`PERIOD`] is lasting, unless it is known to be in transit: commands and replies drain only as fast
+//! as their clients send and read, and one long value at a time passes even a full room.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub struct Sample {
     pub lowest: i64,
     /// The bytes may include a burst that goes on: the process is large, and has still admitted new work.
     pub is_inconclusive: bool,
-    /// At most so many of the bytes are replies and long values.
+    /// At most so many of the bytes are commands, replies and long values.
     pub in_transit: u64,
 }
 

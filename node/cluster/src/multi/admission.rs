@@ -10,10 +10,7 @@ use super::{
     attempt::Failure,
     router::{ABORTED, Router, Stage},
 };
-use crate::{
-    replica::errors::{given_up, too_busy},
-    requests::LATE_AFTER,
-};
+use crate::replica::errors::{given_up, too_busy};
 
 /// Poll interval of a task that waits for memory held by other tasks.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
@@ -105,8 +102,7 @@ impl Router {
     /// Fails if the client has waited in vain for a task that has had no effect (rule C10, late writes).
     pub(super) fn check_client(&self) -> Result<(), Reply> {
         let mailbox = self.mailbox.lock();
-        let has_waited = mailbox.closed.zip(mailbox.began).is_some_and(|(closed, began)| closed >= began + LATE_AFTER);
-        if !has_waited || mailbox.has_written || mutant!("slow_task_outlasts_its_client") {
+        if !mailbox.is_given_up() || mailbox.has_written || mutant!("slow_task_outlasts_its_client") {
             return Ok(());
         }
         self.task_resources.slow_tasks.record_given_up(mailbox.clock.now);

@@ -123,6 +123,10 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
+    pub(super) fn is_given_up(&self) -> bool {
+        self.closed.zip(self.began).is_some_and(|(closed, began)| closed >= began + crate::LATE_AFTER)
+    }
+
     /// Ends the current round, and begins one with `requests` unanswered slots. Returns its first part number.
     pub(super) fn begin_round(&mut self, requests: usize) -> u32 {
         self.first_part = self.first_part.wrapping_add(self.round.len() as u32);

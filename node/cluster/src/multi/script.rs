@@ -10,7 +10,7 @@ use mizuya_store::{
     commands::{
         Access, Args, Database, Route, borrow_args,
         command_table::{Command, CommandId, FEW_ARGS},
-        request::{Script, size_of_args},
+        request::{Script, footprint, size_of_args},
         route,
         script::{Arguments, Calls, access_of, allows_oom, declared_access, no_script},
     },
@@ -118,8 +118,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         Calls::new(script.into(), database, task_resources.authorize(), &task_resources.default_map, || {
             task_resources.time_in_micros(started)
         });
-    // The interpreter copies the arguments, and so does a command that it passes them to.
-    let copies = 2 * size_of_args(&script.args) + SOURCE_COPIES * script.source.len();
+    let copies = footprint(&script.keys) + footprint(&script.args) + SOURCE_COPIES * script.source.len();
     let mut arguments = task_resources.memory.room.claim(copies);
     if arguments.is_none() {
         router.fail(Failure::NotNow);
@@ -277,6 +276,7 @@ impl ScriptCommand {
         let is_long = router.attempt.as_ref().is_some_and(|attempt| attempt.round_trips() >= AWAITED_ROUND_TRIPS);
         let is_write = self.command.access == Access::Write && !self.command.is_publish();
         (self.is_deletion() || is_write && is_long && !router.awaits_each_write)
+            && size_of_args(&self.args) <= MAX_PENDING_BYTES
             && matches!(
                 route(self.command, &borrow_args(&self.args), router.task_resources.partitions),
                 Ok(Route::Partition(_) | Route::Split(..))

@@ -15,7 +15,7 @@ use mizuya_store::{
         copy_args,
         olric::lock_timeout,
         only_partition,
-        request::{Request, size_of_args},
+        request::{Request, footprint},
         transaction::{CommandQueue, MAX_ATOMIC_ARGS},
     },
     entries::mix,
@@ -106,7 +106,7 @@ impl Task {
 
     /// Creates the task for any command that its connection doesn't answer itself. `route` must be the route of `args`.
     pub fn command(context: TaskContext, command: &'static Command, args: &Args<'_>, route: Route<'_>) -> Self {
-        let bytes = size_of_args(args);
+        let bytes = footprint(args);
         let database = context.options.database;
         let route = match route {
             Route::Split(split) if command.id != CommandId::Watch => {
@@ -154,7 +154,7 @@ impl Task {
     pub fn isolated(context: TaskContext, command: &'static Command, args: &Args<'_>) -> Self {
         let database = context.options.database;
         let owned = (command.keys_in(args).count() <= MAX_ATOMIC_ARGS).then(|| copy_args(args));
-        Self::new(context, command, size_of_args(args), async move |mut router| {
+        Self::new(context, command, footprint(args), async move |mut router| {
             commands::several_keys(&mut router, database, command, owned.as_deref()).await
         })
     }
@@ -193,6 +193,11 @@ impl Task {
     /// Lets a slow task end if its client has waited in vain until this time, and it has had no effect.
     pub fn record_close(&self, closed: Millis) {
         self.mailbox.lock().closed.get_or_insert(closed);
+    }
+
+    /// Whether its client has waited in vain, and then closed the connection.
+    pub fn is_given_up(&self) -> bool {
+        self.mailbox.lock().is_given_up()
     }
 
     /// Lets a slow read end, because nobody can receive its reply.

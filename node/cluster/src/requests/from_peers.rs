@@ -57,7 +57,7 @@ impl Requests {
         }
         // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
         let epoch = if request.keeps_order() { epoch } else { 0 };
-        let is_too_long = cx.shared.partitions.room.is_full() && request.body.size() >= LONG_REQUEST;
+        let is_too_long = cx.shared.partitions.room.is_full() && request.body.footprint() >= LONG_REQUEST;
         self.serve_in_order(Envelope { epoch, ..request }, cx);
         if is_too_long && !mutant!("long_forward_waits_without_room") {
             self.drop_long(partition, from, id, cx);

@@ -126,12 +126,9 @@ impl Watch {
         // The sockets' buffers hold work back and get clients shed, but never cost entries.
         let charged = resident + self.socket_bytes(resident, now);
         let memory = self.engine.node().memory();
-        let replies = if self.headroom.is_short(charged) {
-            self.clients.reply_bytes() + memory.buffered_reply_bytes()
-        } else {
-            0
-        };
-        self.headroom.observe_traffic(memory.room().measure_claims(), replies as u64);
+        let of_clients = || self.clients.bytes_in_transit() + memory.buffered_reply_bytes();
+        let of_clients = if self.headroom.is_short(charged) { of_clients() } else { 0 };
+        self.headroom.observe_traffic(memory.room().measure_claims(), of_clients as u64);
         self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
         self.throttle_clients(charged, now);
         self.adjust_budget(resident, now);

@@ -90,13 +90,17 @@ mod as_root {
         let pods = Pods::three_full();
         let long = &vec![b'x'; 19 << 20][..];
         let comment = &[b"return 1 --", long].concat()[..];
-        let commands: [&[&[u8]]; 6] = [
+        let many = |name: &'static [u8]| [&[name][..], &vec![&b"k"[..]; 500_000]].concat();
+        let commands: [&[&[u8]]; 9] = [
+            &many(b"RPUSH"),
+            &many(b"EXISTS"),
             &[b"MSET", b"a", long, b"b", long],
             &[b"EVAL", b"return #ARGV[1]", b"1", b"a", long],
             &[b"EVAL", SET, b"1", b"a", long],
             &[b"EVAL", comment, b"1", b"a"],
             &[b"SET", b"a", long, b"GET"],
             &[b"HSET", b"hash", b"short", b"x", b"long", &long[..16 << 20], b"last", b"x"],
+            &[b"DUMP", b"hash"],
         ];
         for command in commands {
             crowd(&pods, 3, |_, mut client| {

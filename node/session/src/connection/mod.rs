@@ -26,7 +26,12 @@ use std::{
 };
 
 use mizuya_cluster::{LATE_AFTER, multi::Task};
-use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, mutant, resp::OutputBuffer};
+use mizuya_store::{
+    clock::Millis,
+    commands::{command_table::FEW_ARGS, request::overhead_of_args},
+    mutant,
+    resp::OutputBuffer,
+};
 
 use self::{draining::Draining, late_input::Received, state::State};
 pub use self::{
@@ -272,8 +277,9 @@ impl Connection {
         } else if self.session.outbox.is_broken() {
             return Some(Step::Fail("a push message or part of a reply was lost, or the connection was killed"));
         }
-        if let Some(reservation) = &mut self.reservation {
-            let input_bytes = self.input.len() + self.session.pending_request_bytes();
+        if let Some(input_bytes) = self.reservation.is_some().then(|| self.command_bytes())
+            && let Some(reservation) = &mut self.reservation
+        {
             reservation.shrink(input_bytes);
             if input_bytes < self.session.port.memory.small_input() && !self.session.outbox.has_output() {
                 self.reservation = None;
@@ -354,6 +360,9 @@ impl Connection {
         if !is_open || self.has_input_ended {
             self.notify_task();
         }
+        if self.has_input_ended && !is_answered {
+            self.prolong_requests();
+        }
         let has_replied = is_answered && !self.session.outbox.has_output();
         let reads = self.is_reading() && !is_late && (has_replied || self.has_room_for_input());
         let wanted = if reads { self.wanted_bytes() } else { 0 };
@@ -425,7 +434,7 @@ impl Connection {
     #[cold]
     fn is_too_long_for_the_room(&self) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.lacks_room(self.now()))
-            && self.session.exceeds_one_value(self.input.len())
+            && self.session.exceeds_one_value(self.command_bytes())
     }
 
     /// Keeps a connection that waits for memory from being shed as stalled.
@@ -514,7 +523,7 @@ impl Connection {
             self.stop_waiting_for_memory();
             return Wait { timeout: pause, ..Wait::default() };
         }
-        let input_bytes = self.input.len() + self.session.pending_request_bytes() + self.missing_bytes();
+        let input_bytes = self.command_bytes() + self.missing_bytes();
         let small = self.session.port.memory.small_input();
         if input_bytes <= small {
             self.stop_waiting_for_memory();
@@ -528,6 +537,12 @@ impl Connection {
             return Wait { timeout: Some(MEMORY_RETRY), ..Wait::default() };
         }
         Wait { read: wanted, is_throttled: may_throttle && socket.is_throttled(wanted), ..Wait::default() }
+    }
+
+    /// Estimates the memory of the commands that have arrived, or begun to, and are not answered.
+    #[inline]
+    fn command_bytes(&self) -> usize {
+        self.input.len() + overhead_of_args(self.session.parser.parsed_args()) + self.session.pending_request_bytes()
     }
 
     /// Whether the socket has the rest of a command with few arguments. Reading it frees more memory than waiting.
@@ -584,6 +599,17 @@ impl Connection {
                 node.requests().cancel_requests_of(client.id, closed, clock, effects);
             }
         });
+    }
+
+    /// Lets writes wait that were sent on after their client had left, unless it has waited for their task in vain.
+    #[cold]
+    fn prolong_requests(&mut self) {
+        let Session { port, client, waits, .. } = &mut self.session;
+        if !waits.blocking_task().is_some_and(Task::is_given_up) {
+            port.backend.call(|node, clock, _, effects| {
+                node.requests().cancel_requests_of(client.id, Millis(0), clock, effects);
+            });
+        }
     }
 
     /// Whether replies must be sent now, because no further command would arrive or be accepted without them.

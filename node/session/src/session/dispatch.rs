@@ -14,7 +14,7 @@ use mizuya_store::{
         Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
         command_table::{Command, CommandId, Cost, FEW_ARGS},
         copy_args, http_keys, only_partition,
-        request::size_of_args,
+        request::footprint,
     },
     entries::{LookupHint, MIN_SHARED_VALUE, fills_buffer},
     mutant,
@@ -360,7 +360,7 @@ impl Session {
         match requests.try_local_script(&mut batch.context, id, routed, permissions.as_deref(), &mut batch.effects) {
             LocalScript::Answered(reply) => self.answer(reply),
             LocalScript::AwaitsReplicas => {
-                self.outbox.queue.push_single(script_request(partition, size_of_args(args)), batch.context.epoch())
+                self.outbox.queue.push_single(script_request(partition, footprint(args)), batch.context.epoch())
             }
             LocalScript::NeedsTask => return false,
         }
@@ -450,7 +450,7 @@ impl Session {
             // Its primary may have to hold so many values. A longer read has a reservation instead.
             command.read_args(args).clamp(1, FEW_ARGS) as u32
         };
-        let request = SingleRequest { partition, weight, bytes: size_of_args(args) as u32, is_script: false };
+        let request = SingleRequest { partition, weight, bytes: footprint(args) as u32, is_script: false };
         self.outbox.queue.push_single(request, epoch);
     }
 
@@ -489,7 +489,7 @@ impl Session {
                 self.loads.expect_miss(&self.port.backend, request_id, self.database, command, args);
             }
             replies.push(reply.map(PartReply::Here));
-            request_bytes = request_bytes.saturating_add(size_of_args(args) as u32);
+            request_bytes = request_bytes.saturating_add(footprint(args) as u32);
         }
         let parts = Parts { partitions, replies, merge: split.merge, request_bytes };
         self.outbox.queue.push_parts(parts, batch.context.epoch(), &self.port.command_stats);

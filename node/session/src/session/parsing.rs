@@ -9,6 +9,7 @@ use mizuya_store::{
     commands::{
         self, Args,
         command_table::{self, Command, CommandId},
+        request::overhead_of_args,
     },
     entries::LookupHint,
     partition::Partition,
@@ -27,7 +28,7 @@ const READ_GROUP_BYTES: usize = 8 << 10;
 const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
 /// The argument limit is the request size limit divided by this, and at most `MAX_ARGS`, because each argument has a
 /// memory overhead.
-const BYTES_PER_ARG: usize = 12;
+const BYTES_PER_ARG: usize = 64;
 const MAX_ARGS: usize = 2 << 20;
 
 pub(super) fn limits(login: &Login, port: &Port) -> Limits {
@@ -56,6 +57,12 @@ pub(super) struct ParsedCommand {
 }
 
 impl ParsedCommand {
+    /// Estimates the memory that a copy of the command takes.
+    #[inline]
+    pub(super) fn footprint(&self) -> usize {
+        self.length + if let ParsedKind::Valid { args, .. } = &self.kind { overhead_of_args(args.len()) } else { 0 }
+    }
+
     /// Returns the command's table entry, or `None` if its name is unknown.
     #[inline]
     pub(super) fn command(&self) -> Option<&'static Command> {

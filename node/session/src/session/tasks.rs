@@ -14,7 +14,7 @@ use mizuya_store::{
     commands::{
         Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, borrow_args,
         command_table::{self, CommandId},
-        request::{size_of_args, unexpected_reply},
+        request::{footprint, unexpected_reply},
         transaction::CommandQueue,
     },
     partition::Partition,
@@ -206,8 +206,11 @@ impl Session {
                     if access == Access::Write { ReplyScope::Transaction } else { ReplyScope::Item };
             }
             Output::Command(args) => {
-                let copy = self.claim_copy(size_of_args(&args));
-                if copy.is_none() || self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
+                let dispatch = match self.claim_copy(footprint(&args)) {
+                    Ok(_copy) => self.execute_deferred(batch, &borrow_args(&args)),
+                    Err(dispatch) => dispatch,
+                };
+                if dispatch == Dispatch::MustWait {
                     return Err(Output::Command(args));
                 }
             }

@@ -11,7 +11,7 @@ use mizuya_store::{
     clock::Millis,
     commands::{
         command_table::{self, Command},
-        request::size_of_args,
+        request::footprint,
     },
     mutant,
     resp::Reply,
@@ -69,7 +69,7 @@ impl Wait {
 
     fn bytes(&self) -> usize {
         match self {
-            Self::Output(Output::Command(args)) => size_of_args(args),
+            Self::Output(Output::Command(args)) => footprint(args),
             Self::List(list) => list.steps.bytes(),
             Self::Reads(reads) => reads.gather.key_bytes(),
             Self::Output(_) | Self::Nodes | Self::Interests(_) => 0,

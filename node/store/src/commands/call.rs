@@ -24,7 +24,7 @@ use crate::{
     entries::{
         Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, KeyUse, LookupHint, MIN_SHARED_VALUE, NewValue,
         Store, StringPatch, Tags, Value,
-        collection::{CollectionView, Elements, Excerpt, Kind},
+        collection::{CollectionView, Edit, Elements, Excerpt, Kind},
         overwritten,
     },
     resp::{Listing, Reply, Shape, integer, reply::DAMAGED_VALUE},
@@ -368,7 +368,7 @@ impl<'a> CommandCall<'a, '_> {
         }
         check_bytes_at_once(edits.len())?;
         let size = old.map_or(0, |old| old.size);
-        if size + edits.len() > self.context.max_collection && self.grows_too_large(key, old, &edits) {
+        if size + edits.len() > self.context.max_collection && self.grows_too_large(key, kind, old, &edits) {
             return Err(errors::collection_too_large(self.context.max_collection));
         }
         let expires = match old {
@@ -390,14 +390,17 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Whether edits take a collection beyond its limit. One that is above the limit may still shrink.
     #[cold]
-    fn grows_too_large(&self, key: &'a [u8], old: Option<CollectionState>, edits: &[u8]) -> bool {
+    fn grows_too_large(&self, key: &'a [u8], kind: Kind, old: Option<CollectionState>, edits: &[u8]) -> bool {
         let stored = old.and_then(|_| self.store.peek(self.map, key, self.now())).map(|entry| entry.value());
-        let mut replaced = BTreeMap::new();
-        if let Some(Value::Collection(elements)) = stored {
-            let formers = Elements::new(edits).filter_map(|new| elements.in_place_of(&new));
-            replaced.extend(formers.map(|former| ((former.name, former.rank), former.size())));
+        let mut last_edits = BTreeMap::new();
+        let mut edits = Elements::new(edits);
+        while let Some(edit @ (Edit::Put(element) | Edit::Remove(element))) = edits.next_edit() {
+            let size = if matches!(edit, Edit::Put(_)) { element.size() } else { 0 };
+            last_edits.insert((element.name, element.rank.filter(|_| kind == Kind::List)), (element, size));
         }
-        let growth = Elements::new(edits).map(|new| new.size()).sum::<usize>().saturating_sub(replaced.values().sum());
+        let former = |element| if let Some(Value::Collection(all)) = stored { all.in_place_of(element) } else { None };
+        let replaced = last_edits.values().filter_map(|(element, _)| former(element)).map(|former| former.size()).sum();
+        let growth = last_edits.values().map(|(_, size)| size).sum::<usize>().saturating_sub(replaced);
         growth > 0 && old.map_or(0, |old| old.size) + growth > self.context.max_collection
     }
 

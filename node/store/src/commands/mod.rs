@@ -129,13 +129,29 @@ pub fn borrow_args<W: AsRef<[u8]>>(owned: &[W]) -> SmallVec<[&[u8]; 8]> {
 
 /// Owned copies of arguments, for commands that outlive their read buffer.
 pub fn copy_args(args: &Args<'_>) -> Vec<Bytes> {
+    if args.len() > MAX_KEYS_AT_ONCE {
+        return copy_many(args);
+    }
     args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect()
 }
 
 /// As [`copy_args`], for a request that is queued or forwarded. The command's name is static, so it isn't copied.
 pub fn copy_request(command: &Command, args: &Args<'_>) -> Vec<Bytes> {
+    if args.len() > MAX_KEYS_AT_ONCE {
+        return copy_many(args);
+    }
     let name = Bytes::from_static(command.name.as_bytes());
     std::iter::once(name).chain(args.iter().skip(1).map(|arg| Bytes::copy_from_slice(arg))).collect()
+}
+
+/// Copies the short arguments into one buffer, because an allocation for each would take many times their size.
+#[cold]
+fn copy_many(args: &Args<'_>) -> Vec<Bytes> {
+    let is_short = |arg: &[u8]| arg.len() < crate::entries::MIN_SHARED_VALUE;
+    let mut short = Vec::with_capacity(args.iter().filter(|arg| is_short(arg)).map(|arg| arg.len()).sum());
+    args.iter().filter(|arg| is_short(arg)).for_each(|arg| short.extend_from_slice(arg));
+    let mut short = Bytes::from(short);
+    args.iter().map(|arg| if is_short(arg) { short.split_to(arg.len()) } else { Bytes::copy_from_slice(arg) }).collect()
 }
 
 /// The changes and statistics that a command returns besides its reply.

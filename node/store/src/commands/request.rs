@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{
-    Access, Args, Database, borrow_args,
+    Access, Args, Database, MAX_KEYS_AT_ONCE, borrow_args,
     command_table::{self, Command, Cost},
 };
 use crate::{resp::Reply, version::PartitionEpoch};
@@ -327,6 +327,15 @@ impl Request {
         }
     }
 
+    /// The [`footprint`] of its [words](Self::words).
+    pub fn footprint(&self) -> usize {
+        match self {
+            Self::Command(args) => footprint(args),
+            Self::Script(script) => self.size() + overhead_of_args(script.keys.len() + script.args.len()),
+            _ => self.size(),
+        }
+    }
+
     /// Bytes of its [words](Self::words).
     pub fn size(&self) -> usize {
         match self {
@@ -341,6 +350,19 @@ impl Request {
 #[inline]
 pub fn size_of_args(args: &[impl AsRef<[u8]>]) -> usize {
     args.iter().map(|arg| arg.as_ref().len()).sum()
+}
+
+/// Estimates the memory that a node needs for a copy of arguments.
+#[inline]
+pub fn footprint(args: &[impl AsRef<[u8]>]) -> usize {
+    size_of_args(args) + overhead_of_args(args.len())
+}
+
+/// Returns the bytes of the lists that refer to so many arguments. Those of an ordinary command don't count.
+#[inline]
+pub fn overhead_of_args(count: usize) -> usize {
+    const BYTES_PER_ARG: usize = 128;
+    count.saturating_sub(MAX_KEYS_AT_ONCE) * BYTES_PER_ARG
 }
 
 fn command_of(args: &[Bytes]) -> Option<&'static Command> {

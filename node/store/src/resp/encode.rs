@@ -19,6 +19,8 @@ use crate::{
 const LONGEST_HEADER: usize = 24;
 /// Floating-point integers up to this are exact.
 const EXACT: f64 = 9_007_199_254_740_992.0;
+/// Values of this size and above are not copied.
+pub(super) const MIN_SHARED_BYTES: usize = 16 << 10;
 
 /// The output that a reply is written to.
 pub trait Sink {
@@ -135,20 +137,31 @@ impl ItemEncoder {
     /// Writes the items of the next page. Returns whether more pages remain.
     pub(super) fn write_page(&mut self, out: &mut (impl Sink + ?Sized)) -> bool {
         let Listing { elements, shape, .. } = &mut self.listing;
-        elements.read_page(|element| match shape {
-            Shape::Names | Shape::Members => out.put_string(element.name),
-            Shape::Values => out.put_string(element.data),
+        elements.read_page(|element, page| match shape {
+            Shape::Names | Shape::Members => put_part(element.name, page, out),
+            Shape::Values => put_part(element.data, page, out),
             Shape::Fields => {
-                out.put_string(element.name);
-                out.put_string(element.data);
+                put_part(element.name, page, out);
+                put_part(element.data, page, out);
             }
             Shape::Scores => {
                 begin_pair(self.dialect, out);
-                out.put_string(element.name);
+                put_part(element.name, page, out);
                 write_double(element.score(), self.dialect, out);
             }
         })
     }
+}
+
+/// Writes a part of a page as a bulk string. The sink may share a long one.
+#[inline]
+fn put_part(part: &[u8], page: &Bytes, out: &mut (impl Sink + ?Sized)) {
+    if part.len() < MIN_SHARED_BYTES {
+        return out.put_string(part);
+    }
+    header(b'$', part.len() as i64, out);
+    out.put_value(&page.slice_ref(part));
+    out.put(b"\r\n");
 }
 
 /// Returns the number of bytes that `write` writes.

@@ -11,12 +11,10 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
     Sink,
-    encode::{ItemEncoder, put_expanded, string_size},
+    encode::{ItemEncoder, MIN_SHARED_BYTES, put_expanded, string_size},
 };
 use crate::{compression::Compressed, entries::MIN_SHARED_VALUE};
 
-/// Values of this size and above are not copied.
-const MIN_SHARED_BYTES: usize = 16 << 10;
 /// From this backlog on, in bytes, no value that the store can share is copied.
 const MUCH: usize = 64 << 10;
 /// A longer buffer becomes a segment. Growing it would copy it, and leave free blocks of every smaller size behind.
@@ -59,6 +57,26 @@ enum Segment {
 impl Segment {
     fn encoded(&self) -> Option<&[u8]> {
         if let Self::Encoded(bytes) = self { Some(bytes) } else { None }
+    }
+}
+
+/// Encoded items, whose long values are shared.
+struct Pieces {
+    complete: Vec<Bytes>,
+    last: BytesMut,
+}
+
+impl Sink for Pieces {
+    fn put(&mut self, bytes: &[u8]) {
+        self.last.put(bytes);
+    }
+
+    fn put_string(&mut self, string: &[u8]) {
+        self.last.put_string(string);
+    }
+
+    fn put_value(&mut self, value: &Bytes) {
+        self.complete.extend([self.last.split().freeze(), value.clone()]);
     }
 }
 
@@ -121,17 +139,19 @@ impl OutputBuffer {
 
     fn encode_front(&mut self) {
         while let Some(Segment::Items { items, surplus }) = self.queue.front_mut() {
-            let mut encoded = BytesMut::with_capacity(items.size_hint().min(MUCH));
+            let mut encoded =
+                Pieces { complete: Vec::new(), last: BytesMut::with_capacity(items.size_hint().min(MUCH)) };
             let mut has_more = true;
-            while has_more && encoded.len() < MUCH - MIN_SHARED_BYTES {
+            while has_more && encoded.complete.is_empty() && encoded.last.len() < MUCH - MIN_SHARED_BYTES {
                 has_more = items.write_page(&mut encoded);
             }
             if !has_more {
                 self.surplus -= *surplus;
                 self.queue.pop_front();
             }
-            if !encoded.is_empty() {
-                self.queue.push_front(Segment::Encoded(encoded.freeze()));
+            let pieces = encoded.complete.into_iter().chain([encoded.last.freeze()]);
+            for piece in pieces.rev().filter(|piece| !piece.is_empty()) {
+                self.queue.push_front(Segment::Encoded(piece));
             }
         }
         if !self.is_for_peer {

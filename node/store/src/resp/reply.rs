@@ -200,7 +200,7 @@ impl Listing {
         let mut items = Vec::new();
         let mut pairs = Vec::new();
         let mut elements = self.elements.clone();
-        while elements.read_page(|element| match self.shape {
+        while elements.read_page(|element, _| match self.shape {
             Shape::Names | Shape::Members => items.push(bulk(element.name)),
             Shape::Values => items.push(bulk(element.data)),
             Shape::Fields => pairs.push((bulk(element.name), bulk(element.data))),

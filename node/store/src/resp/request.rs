@@ -194,6 +194,12 @@ impl RequestParser {
         self.partial.as_ref().map(|partial| partial.progress.missing)
     }
 
+    /// Returns how many arguments of an incomplete request are parsed.
+    #[inline]
+    pub fn parsed_args(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| partial.args.len())
+    }
+
     /// Returns the memory for the positions of an incomplete request's arguments. It exceeds short arguments' own size.
     #[inline]
     pub fn allocated_bytes(&self) -> usize {

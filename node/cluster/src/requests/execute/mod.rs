@@ -22,10 +22,10 @@ use mizuya_limits::{Claim, LARGE_BLOCK};
 use mizuya_store::{
     clock::Millis,
     commands::{
-        self, Access, CommandOutcome, Context, MAX_KEYS_AT_ONCE, borrow_args,
+        self, Access, CommandOutcome, Context, MAX_KEYS_AT_ONCE, MAX_VALUE_BYTES, borrow_args,
         command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
-        request::{KeySet, LockMode, size_of_args},
+        request::{KeySet, LockMode, overhead_of_args, size_of_args},
     },
     entries::{Change, Key, MIN_ADOPTED_VALUE, Value, is_hidden},
     resp::Reply,
@@ -272,9 +272,7 @@ pub(super) fn execute_on_store(
         samples: &protection.samples,
     };
     let mut outcome = CommandOutcome::default();
-    // Any other write may copy its arguments into its changes.
-    let copies_args = command.access == Access::Write && string_set_by(routed).is_none();
-    let claim = partitions.claim(if copies_args { size_of_args(args) } else { 0 }).ok_or(NoRoom)?;
+    let claim = partitions.claim(copied_by_command(routed, copy, cx)).ok_or(NoRoom)?;
     copy.store.no_touch = routed.options.no_touch && command.id != CommandId::Touch;
     let reply = commands::execute(command, args, &mut copy.store, &context, &mut outcome);
     copy.store.no_touch = false;
@@ -332,6 +330,23 @@ pub(super) fn execute_on_store(
         protection.compression.forget();
     }
     Ok(Executed { reply, last_change: Some(sequence), changes, written, compression_work })
+}
+
+/// Estimates the bytes that a command copies into its changes or its reply.
+#[inline]
+fn copied_by_command(routed: RoutedCommand<'_>, copy: &PartitionCopy, cx: &CallContext<'_>) -> usize {
+    let RoutedCommand { command, args, .. } = routed;
+    if command.id == CommandId::Dump {
+        return match copy.store.peek(map_of(routed, cx.shared), args[1], cx.now()).map(|entry| entry.value()) {
+            Some(Value::Shared(value)) => value.len(),
+            // The elements are packed first. A larger collection is refused.
+            Some(Value::Collection(elements)) if elements.size() <= MAX_VALUE_BYTES => 2 * elements.size(),
+            _ => 0,
+        };
+    }
+    let copies_args = command.access == Access::Write && string_set_by(routed).is_none();
+    // The request has taken the other half.
+    overhead_of_args(args.len()) / 2 + if copies_args { size_of_args(args) } else { 0 }
 }
 
 /// Lets a long value keep its buffer if it can, and claims the memory for all else that the changes copy. A reply that

@@ -14,7 +14,7 @@ use mizuya_store::{
         borrow_args,
         command_table::Cost,
         only_partition, partition_of_only_key,
-        request::{KeySet, Script, size_of_args},
+        request::{KeySet, Script, footprint, size_of_args},
         script::{Arguments, Calls, Rights, access_of, allows_oom},
     },
     entries::mix,
@@ -87,7 +87,7 @@ impl Invocation<'_> {
         };
         let for_memory = Halt::for_memory(copy);
         // The interpreter makes these before the script begins.
-        let copies = size_of_args(keys) + size_of_args(args) + SOURCE_COPIES * source.len();
+        let copies = footprint(keys) + footprint(args) + SOURCE_COPIES * source.len();
         let mut arguments = cx.shared.partitions.claim(copies);
         let heap = running.reserve_heap(&cx.shared.partitions.room, limits.memory, copies);
         let is_heap_reduced = heap.amount() < limits.memory;

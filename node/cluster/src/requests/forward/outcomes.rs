@@ -92,7 +92,7 @@ impl Forwarder<'_> {
     pub(crate) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let OpenForward { request, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
-        if cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.size() >= LONG_REQUEST {
+        if cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.footprint() >= LONG_REQUEST {
             // Its primary keeps returning it for lack of memory.
             cx.reply(request.origin, growing_too_fast());
             return partition;

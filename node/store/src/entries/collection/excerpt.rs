@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::{
     Order,
     elements::Element,
@@ -51,11 +53,12 @@ impl Excerpt {
         self.pages.elements_from(0).filter(|element| element.is_live(self.now)).map(size).sum()
     }
 
-    /// Visits the elements of the next page. Returns whether more pages remain.
-    pub fn read_page(&mut self, visit: impl FnMut(Element<'_>)) -> bool {
+    /// Visits the elements of the next page, each with the bytes that contain it. Returns whether more pages remain.
+    pub fn read_page(&mut self, mut visit: impl FnMut(Element<'_>, &Bytes)) -> bool {
         let next = if self.order == Order::Ascending { self.unread.next() } else { self.unread.next_back() };
-        let Some(next) = next else { return false };
-        let elements = self.pages.page(next).iter().filter(|element| element.is_live(self.now));
+        let Some(page) = next.map(|next| self.pages.page(next)) else { return false };
+        let elements = page.iter().filter(|element| element.is_live(self.now));
+        let visit = |element| visit(element, &page.elements);
         match self.order {
             Order::Ascending => elements.for_each(visit),
             Order::Descending => elements.collect::<Vec<_>>().into_iter().rev().for_each(visit),

@@ -136,7 +136,7 @@ impl Tested {
 
 fn read<T>(mut excerpt: Excerpt, owned: impl Fn(Element<'_>) -> T) -> Vec<T> {
     let mut all = Vec::new();
-    while excerpt.read_page(|element| all.push(owned(element))) {}
+    while excerpt.read_page(|element, _| all.push(owned(element))) {}
     all
 }
 
@@ -210,6 +210,21 @@ fn a_change_never_copies_another_long_element() {
             tested.check();
         }
     }
+}
+
+#[test]
+fn a_listing_shares_a_long_element() {
+    let mut tested = Tested::new(Kind::List);
+    let edits = [(1, 10), (2, 100_000), (3, 10)].map(|(rank, length)| tested.change(0, rank, length, true));
+    tested.edit(&edits.concat());
+    let listing = Listing::new(tested.view().excerpt_of_all(), Shape::Values);
+    let (mut shared, mut copied) = (OutputBuffer::default(), BytesMut::new());
+    listing.to_reply().encode(Protocol::Resp2, &mut copied);
+    Reply::Listing(Box::new(listing)).encode(Protocol::Resp2, &mut shared);
+    let chunks: Vec<_> = std::iter::from_fn(|| shared.has_remaining().then(|| shared.take_chunk(usize::MAX))).collect();
+    assert!(chunks.concat() == copied);
+    let long = tested.view().elements().nth(1).unwrap().data;
+    assert!(chunks.iter().any(|chunk| chunk.as_ptr() == long.as_ptr()));
 }
 
 #[test]
