@@ -79,8 +79,8 @@ pub struct Headroom {
     short_lived: ShortLived,
     /// When the room has last admitted new work.
     had_room: Millis,
-    /// Claimed blocks are known to fit, so they don't take the process to its limit.
-    claimed: u64,
+    /// When a block was last claimed, if that was a moment ago.
+    last_claim: Option<Millis>,
     in_transit: u64,
 }
 
@@ -107,7 +107,7 @@ impl Headroom {
             shrinking: None,
             short_lived,
             had_room: Millis(0),
-            claimed: 0,
+            last_claim: None,
             in_transit: 0,
         }
     }
@@ -201,8 +201,9 @@ impl Headroom {
     }
 
     /// Records the claims, and the bytes of clients' commands and unread replies.
-    pub fn observe_traffic(&mut self, claimed: Claimed, of_clients: u64) {
-        self.claimed = claimed.now;
+    pub fn observe_traffic(&mut self, claimed: Claimed, of_clients: u64, now: Millis) {
+        let is_claimed = claimed.now + claimed.largest > 0;
+        self.last_claim = if is_claimed { Some(now) } else { self.last_claim.filter(|at| now < *at + Shedding::STALL) };
         // A long value of the node's own client, and one of a peer.
         self.in_transit = 2 * claimed.largest + of_clients;
     }
@@ -229,10 +230,15 @@ impl Headroom {
         Allowance { new_work, begun_work, ceiling: ceiling.at(CLAIMS_UP_TO) as usize }
     }
 
+    /// Returns the size above which an OOM kill threatens. Long values that were claimed may come closer to it.
+    fn at_limit(&self) -> u64 {
+        self.ceiling().at(if self.last_claim.is_some() { CLAIMS_UP_TO } else { DROP_ABOVE })
+    }
+
     /// Returns which clients have to give up their memory: any to avoid an OOM kill, and stalled ones if waiting has
     /// not drained the room, because their memory would soon count as lasting.
     pub fn shedding(&self, resident: u64, now: Millis) -> Option<Shedding> {
-        if resident > self.ceiling().at(DROP_ABOVE) + self.claimed {
+        if resident > self.at_limit() {
             return Some(Shedding::Any);
         }
         (now >= self.had_room + Shedding::STALL).then_some(Shedding::Stalled)
@@ -241,11 +247,11 @@ impl Headroom {
     /// Returns the size that [`Self::budget_for`] should react to, which leaves short-lived memory out. Only a process
     /// at its limit evicts for that too, because an OOM kill would cost all entries.
     pub fn lasting_size(&self, resident: u64) -> u64 {
-        let [cut, slow, drop] = [CUT_ABOVE, SLOW_ABOVE, DROP_ABOVE].map(|threshold| self.ceiling().at(threshold));
+        let [cut, slow] = [CUT_ABOVE, SLOW_ABOVE].map(|threshold| self.ceiling().at(threshold));
         let kept = resident.saturating_sub(self.short_lived.bytes());
         // The pages of a burst may explain an excess, but never make room for more entries.
         let not_returned = self.short_lived.recently_freed().min(slow - cut).min(kept.saturating_sub(cut));
-        (kept - not_returned).max(resident.saturating_sub(drop - cut + self.claimed))
+        (kept - not_returned).max(resident.saturating_sub(self.at_limit() - cut))
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -318,6 +324,16 @@ mod tests {
         assert_eq!([budget(&[120], 920), budget(&[160], 960), budget(&[170], 970)], [700, 700, 691]);
         // Freed memory is not returned at once. But it doesn't explain more than the burst has taken.
         assert_eq!([budget(&[100, 0], 900), budget(&[20, 0], 900)], [700, 670]);
+    }
+
+    #[test]
+    fn claimed_blocks_get_no_client_shed() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        let sheds_any = [(0, 0), (50, 100), (0, 1000), (0, 1100)].map(|(largest, now)| {
+            headroom.observe_traffic(Claimed { now: 0, largest }, 0, Millis(now));
+            [980, 990].map(|resident| headroom.shedding(resident, Millis(now)) == Some(Shedding::Any))
+        });
+        assert_eq!(sheds_any, [[true, true], [false, true], [false, true], [true, true]]);
     }
 
     #[test]

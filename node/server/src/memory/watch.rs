@@ -128,7 +128,7 @@ impl Watch {
         let memory = self.engine.node().memory();
         let of_clients = || self.clients.bytes_in_transit() + memory.buffered_reply_bytes();
         let of_clients = if self.headroom.is_short(charged) { of_clients() } else { 0 };
-        self.headroom.observe_traffic(memory.room().measure_claims(), of_clients as u64);
+        self.headroom.observe_traffic(memory.room().measure_claims(), of_clients as u64, now);
         self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
         self.throttle_clients(charged, now);
         self.adjust_budget(resident, now);
