@@ -7,11 +7,12 @@
 //! because the two could go to different primaries and be reordered (rule F2, order of commands). No more input is
 //! processed until it is sent.
 //!
-//! [`Session`] has its methods in five files: this one processes the input, [`permissions`] checks a command,
-//! [`dispatch`] executes it, [`gather`] executes many reads together, and [`tasks`] resumes blocked commands. Each of
-//! the other files has one part of a session's state and its logic. Those don't depend on `Session`: they take their
-//! dependencies as arguments, such as the `Outbox` for replies.
+//! [`Session`] has its methods in six files: this one processes the input, [`claims`] finds the memory for a command,
+//! [`permissions`] checks it, [`dispatch`] executes it, [`gather`] executes many reads together, and [`tasks`] resumes
+//! blocked commands. Each of the other files has one part of a session's state and its logic. Those don't depend on
+//! `Session`: they take their dependencies as arguments, such as the `Outbox` for replies.
 
+mod claims;
 mod confirmation;
 mod dispatch;
 mod gather;
@@ -33,8 +34,7 @@ mod waits;
 use std::{cell::OnceCell, collections::VecDeque, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
-use mizuya_cluster::{Shedding, effects::LongReply, protocol::origin::RequestId};
-use mizuya_limits::{Claim, LARGE_BLOCK};
+use mizuya_cluster::{effects::LongReply, protocol::origin::RequestId};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -42,7 +42,7 @@ use mizuya_store::{
         command_table::{Command, CommandId},
     },
     mutant,
-    resp::{Obstacle, Reply, RequestParser},
+    resp::{Reply, RequestParser},
 };
 
 pub(crate) use self::outbox::CloseState;
@@ -160,13 +160,6 @@ impl Session {
     pub(crate) fn discard_replies(&mut self) {
         self.outbox.discard();
         self.report_unread_bytes();
-    }
-
-    /// Answers a command that has not arrived completely, and closes the connection.
-    pub(crate) fn refuse_input(&mut self) {
-        self.transaction = TransactionState::default();
-        self.answer(too_long_for_the_room());
-        self.outbox.close(CloseState::Refused);
     }
 
     /// Whether a command continues only when the client has read more.
@@ -348,19 +341,13 @@ impl Session {
             group.prefetch(&self.port.backend);
             batch.context.expect(group.commands.len());
             for parsed in &group.commands {
-                let may_start = self.accepts_commands() && !batch.effects.exceeds_time_slice();
-                let _copy = match if may_start { self.claim_copy(parsed.footprint()) } else { Err(Dispatch::MustWait) }
-                {
+                let _copy = match self.admit_next(&batch, parsed) {
                     Ok(claim) => claim,
                     Err(Dispatch::Accepted) => {
                         taken += parsed.length;
                         continue;
                     }
-                    Err(Dispatch::MustWait) => {
-                        // The rest of the group is parsed again later.
-                        self.parser.reset();
-                        break;
-                    }
+                    Err(Dispatch::MustWait) => break,
                 };
                 if is_observed && let Some((command, args)) = group.resolve(parsed) {
                     self.observe(&mut batch, command, args);
@@ -398,34 +385,6 @@ impl Session {
         self.yields = batch.effects.exceeds_time_slice();
         self.port.backend.finish(batch);
         taken
-    }
-
-    /// Claims the memory for a copy of the next command (rule M7, room). Without it, the command has to wait, or it has
-    /// been refused.
-    #[inline]
-    fn claim_copy(&mut self, bytes: usize) -> Result<Claim, Dispatch> {
-        let Some(claim) = self.port.memory.room.claim(bytes) else { return Err(self.wait_for_room(bytes)) };
-        self.without_room = None;
-        Ok(claim)
-    }
-
-    #[cold]
-    fn wait_for_room(&mut self, bytes: usize) -> Dispatch {
-        let now = self.now();
-        if now < *self.without_room.get_or_insert(now) + Shedding::STALL || !self.exceeds_one_value(bytes) {
-            self.lacks_room = true;
-            return Dispatch::MustWait;
-        }
-        self.without_room = None;
-        self.transaction.refuse();
-        self.answer(too_long_for_the_room());
-        Dispatch::Accepted
-    }
-
-    /// Whether commands are longer than one with a single value. That one may wait for memory until it counts as
-    /// lasting, and the node evicts for it.
-    pub(crate) fn exceeds_one_value(&self, bytes: usize) -> bool {
-        bytes > self.port.backend.node().max_value() + LARGE_BLOCK
     }
 
     /// Handles what has happened since the last commands: replies, pushes and changes of users.
@@ -578,11 +537,6 @@ impl Session {
     fn next_database(&self) -> Database {
         self.transaction.selected_database().unwrap_or(self.database)
     }
-}
-
-fn too_long_for_the_room() -> Reply {
-    let reason = "the command or transaction is too long for the free memory; send it in several parts";
-    Reply::not_executed(Obstacle::Overloaded, reason)
 }
 
 impl Drop for Session {

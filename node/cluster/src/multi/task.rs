@@ -185,9 +185,9 @@ impl Task {
         self.mailbox.lock().is_interrupted = true;
     }
 
-    /// Whether the task may end sooner if its client closes the connection.
+    /// Whether the task may end sooner, or wait longer, if its client closes the connection.
     pub fn depends_on_client(&self) -> bool {
-        self.is_interruptible || self.mailbox.lock().is_slow
+        self.is_interruptible || self.is_script || self.mailbox.lock().is_slow
     }
 
     /// Lets a slow task end if its client has waited in vain until this time, and it has had no effect.

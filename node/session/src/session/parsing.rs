@@ -28,7 +28,7 @@ const READ_GROUP_BYTES: usize = 8 << 10;
 const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
 /// The argument limit is the request size limit divided by this, and at most `MAX_ARGS`, because each argument has a
 /// memory overhead.
-const BYTES_PER_ARG: usize = 64;
+const BYTES_PER_ARG: usize = 12;
 const MAX_ARGS: usize = 2 << 20;
 
 pub(super) fn limits(login: &Login, port: &Port) -> Limits {

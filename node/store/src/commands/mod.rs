@@ -61,9 +61,8 @@ pub use self::{
         keys::{CopyOptions, parse_database},
         strings::MultiSet,
     },
-    route::{
-        MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, Split, only_partition, partition, partition_of_only_key, route, split,
-    },
+    request::MAX_KEYS_AT_ONCE,
+    route::{MAX_KEY_BYTES, Route, Split, only_partition, partition, partition_of_only_key, route, split},
 };
 pub use crate::entries::Database;
 use crate::{

@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{
-    Access, Args, Database, MAX_KEYS_AT_ONCE, borrow_args,
+    Access, Args, Database, borrow_args,
     command_table::{self, Command, Cost},
 };
 use crate::{resp::Reply, version::PartitionEpoch};
+
+/// Maximum keys in one part of a request. A part runs without interruption, so other clients wait for it.
+pub const MAX_KEYS_AT_ONCE: usize = 1024;
 
 /// A request for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use super::{
     merge::{ReplyMerge, ResponsePolicy},
     olric,
     redis::{pubsub, scan::ClusterScan},
-    request::size_of_args,
+    request::{MAX_KEYS_AT_ONCE, size_of_args},
 };
 use crate::{
     entries::MIN_ADOPTED_VALUE,
@@ -25,8 +25,6 @@ use crate::{
 
 /// Longest key. Redis allows 512 MB.
 pub const MAX_KEY_BYTES: usize = 65_535;
-/// Maximum keys in one part of a request. A part runs without interruption, so other clients wait for it.
-pub const MAX_KEYS_AT_ONCE: usize = 1024;
 /// Maximum bytes of a part with several keys. Other members reject longer messages.
 const MAX_BYTES_AT_ONCE: usize = MAX_VALUE_BYTES;
 /// Most bytes of the arguments that each part of a request repeats.

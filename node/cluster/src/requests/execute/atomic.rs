@@ -17,7 +17,7 @@ use mizuya_store::{
     resp::{Declined, Reply},
 };
 
-use super::{NoRoom, Terms, admission::Requirements, execute_on_store, publish::publish};
+use super::{Terms, admission::Requirements, copies::NoRoom, execute_on_store, publish::publish};
 use crate::{
     call::CallContext,
     partitions::pinned::Allowance,

@@ -12,20 +12,21 @@ mod admission;
 pub(super) mod atomic;
 pub(super) mod batch;
 pub(super) mod calls;
+mod copies;
 pub mod local_reads;
 mod publish;
 pub mod scripts;
 pub(super) mod transactions;
 
 use bytes::Bytes;
-use mizuya_limits::{Claim, LARGE_BLOCK};
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        self, Access, CommandOutcome, Context, MAX_KEYS_AT_ONCE, MAX_VALUE_BYTES, borrow_args,
+        self, Access, CommandOutcome, Context, MAX_KEYS_AT_ONCE, borrow_args,
         command_table::{self, CommandId, Cost},
         loaded::is_unusable_row,
-        request::{KeySet, LockMode, overhead_of_args, size_of_args},
+        request::{KeySet, LockMode},
     },
     entries::{Change, Key, MIN_ADOPTED_VALUE, Value, is_hidden},
     resp::Reply,
@@ -33,6 +34,7 @@ use mizuya_store::{
 
 use self::{
     admission::{Requirements, may_read_replica, read_time, reads_ignore_locks},
+    copies::{NoRoom, claim_for_changes, copied_by, copied_by_command, string_set_by},
     publish::execute_publish,
 };
 use super::{Envelope, Execution, RoutedCommand, near_cache::NearCache};
@@ -61,9 +63,6 @@ pub(super) struct Executed {
     /// See [`CommandOutcome::compression_work`].
     pub(super) compression_work: usize,
 }
-
-/// A command has had no effect, because its copies of a long value don't fit into the process now (rule M7, room).
-pub(super) struct NoRoom;
 
 /// The limits of a command, which differ inside a transaction or script.
 #[derive(Clone, Copy)]
@@ -127,17 +126,6 @@ pub(super) fn execute(
     match reply {
         Ok(reply) => reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms }),
         Err(NoRoom) => Execution::Locked(KeySet::default()),
-    }
-}
-
-/// Returns the key and the value of `SET` or a relative.
-#[inline]
-fn string_set_by(routed: RoutedCommand<'_>) -> Option<[&[u8]; 2]> {
-    match (routed.command.id, routed.args) {
-        (CommandId::Set | CommandId::Getset, [_, key, value, ..])
-        | (CommandId::Mset, [_, key, value])
-        | (CommandId::Setex | CommandId::Psetex, [_, key, _, value]) => Some([key, value]),
-        _ => None,
     }
 }
 
@@ -330,49 +318,6 @@ pub(super) fn execute_on_store(
         protection.compression.forget();
     }
     Ok(Executed { reply, last_change: Some(sequence), changes, written, compression_work })
-}
-
-/// Estimates the bytes that a command copies into its changes or its reply.
-#[inline]
-fn copied_by_command(routed: RoutedCommand<'_>, copy: &PartitionCopy, cx: &CallContext<'_>) -> usize {
-    let RoutedCommand { command, args, .. } = routed;
-    if command.id == CommandId::Dump {
-        return match copy.store.peek(map_of(routed, cx.shared), args[1], cx.now()).map(|entry| entry.value()) {
-            Some(Value::Shared(value)) => value.len(),
-            // The elements are packed first. A larger collection is refused.
-            Some(Value::Collection(elements)) if elements.size() <= MAX_VALUE_BYTES => 2 * elements.size(),
-            _ => 0,
-        };
-    }
-    let copies_args = command.access == Access::Write && string_set_by(routed).is_none();
-    // The request has taken the other half.
-    overhead_of_args(args.len()) / 2 + if copies_args { size_of_args(args) } else { 0 }
-}
-
-/// Lets a long value keep its buffer if it can, and claims the memory for all else that the changes copy. A reply that
-/// keeps the former value counts too, or no frame of a peer might fit until the client has read it.
-#[cold]
-fn claim_for_changes(
-    changes: &mut [Change<'_>],
-    reply: &Reply,
-    routed: RoutedCommand<'_>,
-    copy: &PartitionCopy,
-    cx: &CallContext<'_>,
-) -> Result<Claim, NoRoom> {
-    if let (Some(owner), [Change::Put { value, .. }]) = (routed.long_argument, &mut *changes) {
-        value.adopt(owner, size_of_args(routed.args));
-    }
-    let copied: usize = changes.iter().map(|change| change.copied_len() + copy.also_written_by(change)).sum();
-    cx.shared.partitions.claim(copied + copied_by(changes, copy, cx.now()) + reply.size_hint()).ok_or(NoRoom)
-}
-
-/// Returns the length of the string that a patch has to copy, because a reply or the log still shares it.
-fn copied_by(changes: &[Change<'_>], copy: &PartitionCopy, now: Millis) -> usize {
-    let [Change::Patch { map, key, .. }, ..] = changes else { return 0 };
-    match copy.store.peek(map, *key, now).map(|entry| entry.value()) {
-        Some(Value::Shared(value)) if !value.is_unique() => value.len(),
-        _ => 0,
-    }
 }
 
 /// Whether a read has keys, and this copy may answer for each of them at once.
