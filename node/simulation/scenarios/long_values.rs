@@ -87,7 +87,11 @@ fn input_that_leaves_no_room_for_its_copy_is_refused_unless_it_has_one_value() {
     let mut hosts = Hosts::new(3);
     let long = "x".repeat(3 * MIB / 2);
     hosts.set_ceiling(hosts.other, 4 * MIB);
-    assert!(is_overloaded(&hosts.last_reply(&[&["MSET", "a", &long, "b", &long, "c", &long, "d", &long]])));
+    let mset = encoded(&["MSET", "a", &long, "b", &long, "c", &long, "d", &long]);
+    let socket = hosts.cluster.open_socket(hosts.other, usize::MAX);
+    // The node must not wait for the rest.
+    hosts.cluster.send_bytes(socket, &mset.as_bytes()[..5 * MIB]);
+    assert!(is_overloaded(&hosts.cluster.replies(socket, 1)[0]));
     assert_eq!(hosts.cluster.ask(hosts.other, "EXISTS a b c d"), Reply::Integer(0));
 
     hosts.set_ceiling(hosts.other, 0);

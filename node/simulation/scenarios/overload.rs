@@ -287,6 +287,8 @@ fn without_room_a_long_write_waits_on_the_node_of_its_client() {
     let mut log = FullLog::new();
     let long = "x".repeat(4 << 20);
     let pipeline = log.send_to(log.other, &[["SET", "{t}key", &long], ["SET", "{t}key", "short"]]);
+    // This would refuse the write if the primary had kept it.
+    log.cluster.with_sessions(log.primary, |process| _ = process.port.shed_clients(Shedding::Any));
     assert_eq!(log.cluster.replies(pipeline, 2), [Reply::OK, Reply::OK]);
     assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
 
