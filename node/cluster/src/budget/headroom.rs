@@ -2,7 +2,7 @@
 //!
 //! An allocator can reuse freed memory for another size class only when a whole page is free. If value sizes shift over
 //! time, old entries pin such pages, and the process can use two or three times the accounted memory. Defragmentation
-//! frees those pages, but more slowly than clients can write. So the budget is cut while the process is near its limit,
+//! frees those pages, but more slowly than clients can write. So the budget is cut if the process stays near its limit,
 //! and restored afterwards. [Short-lived](super::short_lived) memory causes no cut: it gets an allowance, and waits.
 //!
 //! After its limit was lowered, a process is too large until eviction and defragmentation catch up. A cut for that
@@ -15,7 +15,7 @@ use mizuya_limits::{Allocated, Allowance, Claimed};
 use mizuya_settings::memory::headroom;
 use mizuya_store::clock::Millis;
 
-use super::short_lived::{Sample, ShortLived};
+use super::short_lived::{RecentMinimum, Sample, ShortLived};
 
 // The thresholds are thousandths of the headroom that the process uses, beyond the budget of its entries.
 /// Below this, the budget is restored.
@@ -77,6 +77,7 @@ pub struct Headroom {
     cut_at: Option<u64>,
     shrinking: Option<Shrinking>,
     short_lived: ShortLived,
+    lasting: RecentMinimum,
     /// When the room has last admitted new work.
     had_room: Millis,
     /// When a block was last claimed, if that was a moment ago.
@@ -106,6 +107,7 @@ impl Headroom {
             cut_at: None,
             shrinking: None,
             short_lived,
+            lasting: RecentMinimum::default(),
             had_room: Millis(0),
             last_claim: None,
             in_transit: 0,
@@ -118,8 +120,8 @@ impl Headroom {
         let shrinking = Shrinking { ceiling, smallest: u64::MAX, deadline: now + SHRINK_TIMEOUT };
         let budget = self.budget.clamp(max / FLOOR, max);
         let shrinking = (limit < ceiling.limit).then_some(shrinking);
-        *self =
-            Self { budget, shrinking, short_lived: self.short_lived.clone(), had_room: now, ..Self::new(limit, max) };
+        let (short_lived, lasting) = (self.short_lived.clone(), self.lasting.clone());
+        *self = Self { budget, shrinking, short_lived, lasting, had_room: now, ..Self::new(limit, max) };
     }
 
     /// Tracks a process whose limit was lowered, until it fits or stops shrinking. `container` is the limit that the
@@ -143,6 +145,11 @@ impl Headroom {
     /// Returns the limit that the process must not exceed at this moment.
     fn ceiling(&self) -> Scale {
         self.shrinking.map_or(self.scale, |shrinking| shrinking.ceiling)
+    }
+
+    /// Returns the size above which lasting memory cuts the budget.
+    fn cut_above(&self) -> u64 {
+        self.ceiling().at(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE })
     }
 
     fn step(&self) -> u64 {
@@ -246,12 +253,14 @@ impl Headroom {
 
     /// Returns the size that [`Self::budget_for`] should react to, which leaves short-lived memory out. Only a process
     /// at its limit evicts for that too, because an OOM kill would cost all entries.
-    pub fn lasting_size(&self, resident: u64) -> u64 {
-        let [cut, slow] = [CUT_ABOVE, SLOW_ABOVE].map(|threshold| self.ceiling().at(threshold));
+    pub fn lasting_size(&mut self, resident: u64, now: Millis) -> u64 {
+        let (cut, slow) = (self.cut_above(), self.ceiling().at(SLOW_ABOVE));
         let kept = resident.saturating_sub(self.short_lived.bytes());
-        // The pages of a burst may explain an excess, but never make room for more entries.
-        let not_returned = self.short_lived.recently_freed().min(slow - cut).min(kept.saturating_sub(cut));
-        (kept - not_returned).max(resident.saturating_sub(self.at_limit() - cut))
+        // Short-lived blocks may keep as many bytes again in partly used pages.
+        let has_lasted = self.lasting.record(kept.saturating_sub(self.short_lived.bytes()), now);
+        // Defragmentation gets some seconds for a moderate excess. That never makes room for more entries.
+        let least = kept.saturating_sub(slow - cut).max(kept.min(cut));
+        has_lasted.max(least).max(resident.saturating_sub(self.at_limit() - cut))
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -260,11 +269,11 @@ impl Headroom {
     /// Above the threshold, each further step of growth cuts the budget by the whole excess, so that the cuts soon
     /// outrun the growth. Without growth the budget stays, because new entries can reuse the memory of evicted ones.
     pub fn budget_for(&mut self, resident: u64, accounted: u64) -> u64 {
-        let bound = self.ceiling().at(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE });
+        let bound = self.cut_above();
         let low = self.scale.at(GIVE_BELOW);
         if resident <= bound {
             // Short-lived memory blurs the size, and each dip would be followed by another cut for the same excess.
-            if resident + self.short_lived.bytes() + self.short_lived.recently_freed() <= bound {
+            if resident + self.short_lived.bytes() < bound {
                 self.cut_at = None;
             }
             if resident < low {
@@ -315,15 +324,31 @@ mod tests {
         headroom
     }
 
+    fn budget_at(headroom: &mut Headroom, resident: u64, second: u64) -> u64 {
+        let lasting = headroom.lasting_size(resident, Millis(second * 1000));
+        headroom.budget_for(lasting, MAX)
+    }
+
     #[test]
     fn short_lived_memory_cuts_only_by_what_takes_the_process_to_its_limit() {
-        let budget = |sizes: &[u64], resident| {
-            let mut headroom = after_burst(sizes);
-            headroom.budget_for(headroom.lasting_size(resident), MAX)
+        let budget = |bytes, resident| {
+            let mut headroom = after_burst(&[bytes]);
+            (0..10).map(|second| budget_at(&mut headroom, resident, second)).min().unwrap()
         };
-        assert_eq!([budget(&[120], 920), budget(&[160], 960), budget(&[170], 970)], [700, 700, 691]);
-        // Freed memory is not returned at once. But it doesn't explain more than the burst has taken.
-        assert_eq!([budget(&[100, 0], 900), budget(&[20, 0], 900)], [700, 670]);
+        assert_eq!([budget(120, 920), budget(160, 960), budget(170, 970)], [700, 700, 691]);
+        // It explains partly used pages too, but not more than its own size.
+        assert_eq!([budget(30, 910), budget(20, 910)], [700, 680]);
+    }
+
+    #[test]
+    fn a_moderate_excess_cuts_only_after_it_has_lasted_for_seconds() {
+        let budgets = |sizes: [u64; 6]| {
+            let (mut headroom, mut seconds) = (after_burst(&[]), 0..);
+            sizes.map(|resident| budget_at(&mut headroom, resident, seconds.next().unwrap()))
+        };
+        assert_eq!(budgets([800, 900, 900, 840, 900, 900]), [700; 6]);
+        assert_eq!(budgets([800, 900, 900, 900, 900, 900]), [700, 700, 700, 700, 650, 650]);
+        assert_eq!(budgets([800, 930, 840, 840, 840, 840]), [700, 690, 690, 690, 690, 690]);
     }
 
     #[test]
@@ -357,8 +382,11 @@ mod tests {
         for (drains_to, expected) in [(40, 700), (70, 680)] {
             let mut headroom = after_burst(&[]);
             let allocated = Allocated { now: 750 + 70, lowest: 750 + drains_to };
-            (1..60).for_each(|second| headroom.observe(870, allocated, MAX, Millis(second * 1000)));
-            assert_eq!(headroom.budget_for(headroom.lasting_size(870), MAX), expected);
+            let budgets = (1..60).map(|second| {
+                headroom.observe(870, allocated, MAX, Millis(second * 1000));
+                budget_at(&mut headroom, 870, second)
+            });
+            assert_eq!(budgets.min(), Some(expected));
         }
     }
 

@@ -28,8 +28,6 @@ pub struct Sample {
 #[derive(Clone, Debug, Default)]
 pub struct ShortLived {
     bytes: u64,
-    /// The most `bytes` in the previous period and in this one.
-    peaks: [u64; 2],
     /// The part of a sample that is lasting.
     lasting: Option<i64>,
     /// The least of this period's samples, or `i64::MIN` if one was inconclusive.
@@ -46,23 +44,34 @@ impl ShortLived {
         let mut lasting = self.lasting.unwrap_or(i64::MAX);
         if now >= self.period_ends {
             let in_transit = std::mem::take(&mut self.in_transit);
-            let accepted = self.lowest.saturating_sub(lasting).saturating_sub(in_transit as i64).max(0);
-            lasting += accepted;
-            self.peaks = [self.peaks[1].saturating_sub(accepted as u64), 0];
+            lasting += self.lowest.saturating_sub(lasting).saturating_sub(in_transit as i64).max(0);
             (self.lowest, self.period_ends) = (i64::MAX, now + PERIOD);
         }
         let lasting = *self.lasting.insert(lasting.min(sample.lowest));
         self.bytes = sample.now.abs_diff(lasting);
-        self.peaks[1] = self.peaks[1].max(self.bytes);
     }
 
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
+}
 
-    /// Returns the short-lived bytes that were freed in the last seconds. Their pages may not be free yet.
-    pub fn recently_freed(&self) -> u64 {
-        self.peaks[0].max(self.peaks[1]) - self.bytes
+/// The least of the sizes in the previous [`PERIOD`] and in this one.
+#[derive(Clone, Debug, Default)]
+pub struct RecentMinimum {
+    sizes: [u64; 2],
+    period_ends: Millis,
+}
+
+impl RecentMinimum {
+    /// Records a size, and returns the minimum.
+    pub fn record(&mut self, size: u64, now: Millis) -> u64 {
+        let [previous, current] = &mut self.sizes;
+        if now >= self.period_ends {
+            (*previous, *current, self.period_ends) = (*current, size, now + PERIOD);
+        }
+        *current = size.min(*current);
+        (*previous).min(*current)
     }
 }
 
@@ -70,30 +79,27 @@ impl ShortLived {
 mod tests {
     use super::*;
 
-    /// Takes a sample each second. Returns the short-lived and the recently freed bytes after each.
-    fn record<const N: usize>(samples: [i64; N], is_inconclusive: bool) -> ([u64; N], [u64; N]) {
+    /// Takes a sample each second. Returns the short-lived bytes after each.
+    fn record<const N: usize>(samples: [i64; N], is_inconclusive: bool) -> [u64; N] {
         let mut memory = ShortLived::default();
         let mut seconds = 0..;
-        let results = samples.map(|now| {
-            memory.record(
-                Sample { now, lowest: now, is_inconclusive, in_transit: 0 },
-                Millis(seconds.next().unwrap() * 1000),
-            );
-            (memory.bytes(), memory.recently_freed())
-        });
-        (results.map(|(bytes, _)| bytes), results.map(|(_, freed)| freed))
+        samples.map(|now| {
+            let sample = Sample { now, lowest: now, is_inconclusive, in_transit: 0 };
+            memory.record(sample, Millis(seconds.next().unwrap() * 1000));
+            memory.bytes()
+        })
     }
 
     #[test]
-    fn a_burst_is_short_lived_and_is_remembered_for_a_while() {
-        assert_eq!(record([100, 150, 100, 100, 100, 90], false), ([0, 50, 0, 0, 0, 0], [0, 0, 50, 50, 0, 0]));
+    fn a_burst_is_short_lived() {
+        assert_eq!(record([100, 150, 100, 100, 100, 90], false), [0, 50, 0, 0, 0, 0]);
     }
 
     #[test]
     fn growth_becomes_lasting_only_if_no_new_work_can_explain_it() {
         let samples = [100, 100, 150, 150, 150, 160];
-        assert_eq!(record(samples, false), ([0, 0, 50, 50, 0, 10], [0; 6]));
-        assert_eq!(record(samples, true).0, [0, 0, 50, 50, 50, 60]);
+        assert_eq!(record(samples, false), [0, 0, 50, 50, 0, 10]);
+        assert_eq!(record(samples, true), [0, 0, 50, 50, 50, 60]);
     }
 
     #[test]

@@ -196,7 +196,8 @@ impl Watch {
         let node = self.engine.node();
         let entries = node.memory().bytes();
         let before = node.memory().budget();
-        let budget = self.headroom.budget_for(self.headroom.lasting_size(resident), entries);
+        let lasting = self.headroom.lasting_size(resident, now);
+        let budget = self.headroom.budget_for(lasting, entries);
         node.memory().set_budget(budget);
         if budget < before && entries > budget && self.logs.budget.allows(now, LOG_EVERY) {
             tracing::warn!(
