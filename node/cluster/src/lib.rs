@@ -112,7 +112,6 @@ pub use crate::{
     requests::{
         BatchContext, LATE_AFTER, MIN_PREFETCH_BATCH, ReadSource, RoutedCommand,
         execute::{local_reads::ListPart, scripts::LocalScript},
-        withdraw::LONG_REQUEST,
     },
     topology::view::Standing,
 };

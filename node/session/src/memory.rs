@@ -20,6 +20,7 @@ use std::{
 };
 
 use mizuya_cluster::Shedding;
+use mizuya_cluster::protocol::message::LONG_REQUEST;
 use mizuya_limits::{Overdraft, Pool, Reservation, Room};
 use mizuya_settings::memory::CLIENTS;
 use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE, mutant};
@@ -42,7 +43,7 @@ const MAX_REQUESTS: usize = 16_384;
 pub(crate) const REQUEST_CHARGE: usize = STEP / 64;
 /// While the account is not full, one client may use 1/8 of it.
 const SENT_SHARE: usize = 8;
-const _: () = assert!(MAX_SENT / SENT_SHARE <= mizuya_cluster::LONG_REQUEST, "no command may follow a long request");
+const _: () = assert!(MAX_SENT / SENT_SHARE <= LONG_REQUEST, "no command may follow a long request");
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
 /// Bytes of commands that every connection may hold without a reservation: normally, and while the room is full.

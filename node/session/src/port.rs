@@ -132,7 +132,7 @@ impl Port {
             self.backend.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
         }
         if shedding == Shedding::Any {
-            self.backend.call(|node, clock, _, effects| node.memory().shed_forwards(clock, effects));
+            self.backend.call(|node, clock, _, effects| node.memory().shed_requests(clock, effects));
         }
         let shed =
             self.clients.select_for_shedding(shedding, self.memory.least_for_long_reads(), self.backend.clock().now);

@@ -74,6 +74,10 @@ impl Cluster {
         let mut effects = Effects::default();
         let mut forwarded = Vec::new();
         for mut message in messages {
+            if let Some((id, _)) = message.long_forward().filter(|(_, it)| !process.node.memory().room().fits(*it)) {
+                process.node.peers().skipped(self.nodes.name(from), id, clock);
+                continue;
+            }
             convert_deadlines(&mut message, |left| Millis(clock.now.0.wrapping_add(left.0)));
             let random = self.world.rng.random();
             let is_answer = matches!(message, Message::Forwarded { .. } | Message::Replies(_));

@@ -501,6 +501,22 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::overload::without_room_a_long_write_waits_on_the_node_of_its_client",
     ),
     mutant(
+        "skipped_forward_is_not_returned",
+        "scenarios::overload::a_long_write_that_does_not_fit_into_its_primary_is_skipped_and_repeated",
+    ),
+    mutant(
+        "long_forward_keeps_its_copy",
+        "scenarios::overload::a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused",
+    ),
+    mutant(
+        "transaction_without_room_runs_in_part",
+        "scenarios::long_values::a_transaction_with_short_arguments_stays_atomic_while_a_step_lacks_memory",
+    ),
+    mutant(
+        "tasks_claim_nothing",
+        "scenarios::long_values::a_command_waits_for_the_copies_that_it_makes_on_the_node_of_its_client",
+    ),
+    mutant(
         "costly_command_runs_without_room",
         "scenarios::transactions::commands_that_copy_a_long_reply_wait_while_their_primary_has_no_room",
     ),

@@ -83,6 +83,37 @@ fn a_script_is_undone_if_the_value_that_it_stores_does_not_fit() {
 }
 
 #[test]
+fn a_transaction_with_short_arguments_stays_atomic_while_a_step_lacks_memory() {
+    let mut hosts = Hosts::new(5);
+    hosts.cluster.ask(hosts.other, "SETRANGE {t}value 100000 x");
+    set_room(&hosts.cluster, hosts.primary, Allowance { begun_work: MIB as i64, ceiling: 0, ..Allowance::UNLIMITED });
+    let socket = hosts.send(&[&["MULTI"], &["INCR", "{t}count"], &["SETRANGE", "{t}value", "1500000", "x"], &["EXEC"]]);
+    hosts.cluster.run_for(500);
+    assert_eq!(hosts.cluster.ask(hosts.other, "EXISTS {t}count"), Reply::Integer(0));
+    set_room(&hosts.cluster, hosts.primary, Allowance::UNLIMITED);
+    assert!(!hosts.cluster.replies(socket, 4).iter().any(Reply::is_error));
+    assert_eq!(hosts.cluster.ask(hosts.other, "GET {t}count"), Reply::text("1"));
+}
+
+#[test]
+fn a_command_waits_for_the_copies_that_it_makes_on_the_node_of_its_client() {
+    let member = "x".repeat(3 * MIB / 4);
+    let source = format!("return 1 --{member}");
+    for command in [["SUNIONSTORE", "union", "{t}set"], ["SCRIPT", "LOAD", &source]] {
+        let mut hosts = Hosts::new(6);
+        hosts.last_reply(&[&["SADD", "{t}set", &member]]);
+        hosts.set_ceiling(hosts.other, 0);
+        let refusal = hosts.last_reply(&[&command]);
+        assert!(is_overloaded(&refusal), "{refusal:?}");
+
+        let socket = hosts.send(&[&command]);
+        hosts.cluster.run_for(500);
+        hosts.set_ceiling(hosts.other, usize::MAX);
+        assert!(!hosts.cluster.replies(socket, 1)[0].is_error());
+    }
+}
+
+#[test]
 fn input_that_leaves_no_room_for_its_copy_is_refused_unless_it_has_one_value() {
     let mut hosts = Hosts::new(3);
     let long = "x".repeat(3 * MIB / 2);

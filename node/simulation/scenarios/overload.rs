@@ -292,14 +292,44 @@ fn without_room_a_long_write_waits_on_the_node_of_its_client() {
     assert_eq!(log.cluster.replies(pipeline, 2), [Reply::OK, Reply::OK]);
     assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
 
-    // More keys than fit into one part.
-    let mut log = FullLog::new();
+    // More keys than fit into one part. In the second case, the first part is long only with its many arguments.
     let others: Vec<_> = (0..1100).map(|number| format!("{{t}}{number}")).collect();
-    let mut mset = vec!["MSET", "{t}key", &long, "{t}other", &long];
-    mset.extend(others.iter().flat_map(|key| [key, "x"]).chain(["{t}key", "short"]));
-    let in_parts = log.send_to(log.other, &[mset]);
-    assert_eq!(log.cluster.replies(in_parts, 1), [Reply::OK]);
-    assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
+    for other in [&long[..], &long[60_000..]] {
+        let mut log = FullLog::new();
+        let mut mset = vec!["MSET", "{t}key", "first", "{t}other", other];
+        mset.extend(others.iter().flat_map(|key| [key, "x"]).chain(["{t}key", "short"]));
+        let in_parts = log.send_to(log.other, &[mset]);
+        assert_eq!(log.cluster.replies(in_parts, 1), [Reply::OK]);
+        assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
+    }
+}
+
+#[test]
+fn a_long_write_that_does_not_fit_into_its_primary_is_skipped_and_repeated() {
+    let mut log = FullLog::new();
+    log.cluster.run_for(500);
+    set_room(&log.cluster, log.primary, Allowance { ceiling: 0, ..Allowance::UNLIMITED });
+    let long = "x".repeat(4 << 20);
+    let pipeline = log.send_to(log.other, &[["SET", "{t}key", &long], ["APPEND", "{t}key", "x"]]);
+    log.cluster.run_for(500);
+    assert_eq!(log.cluster.ask(log.other, "EXISTS {t}key"), Reply::Integer(0));
+    set_room(&log.cluster, log.primary, Allowance::UNLIMITED);
+    assert_eq!(log.cluster.replies(pipeline, 2), [Reply::OK, Reply::Integer(long.len() as i64 + 1)]);
+}
+
+#[test]
+fn a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused() {
+    for is_executed in [false, true] {
+        let mut log = FullLog::new();
+        if is_executed {
+            set_room(&log.cluster, log.primary, Allowance::UNLIMITED);
+        }
+        let socket = log.send_to(log.other, &[["SET", "{t}key", &"x".repeat(4 << 20)]]);
+        log.cluster.with_sessions(log.other, |process| _ = process.port.shed_clients(Shedding::Any));
+        let reply = log.cluster.replies(socket, 1).remove(0);
+        assert!(if is_executed { reply == Reply::OK } else { is_overloaded(&reply) }, "{reply:?}");
+        assert_eq!(log.cluster.ask(log.other, "EXISTS {t}key"), Reply::Integer(is_executed.into()));
+    }
 }
 
 #[test]

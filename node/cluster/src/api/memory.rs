@@ -66,9 +66,9 @@ impl<'a> MemoryApi<'a> {
         self.node.requests.drop_buffered_replies(shedding, &self.node.shared, effects);
     }
 
-    /// Refuses the waiting requests of other members that hold much. Call this at the limit of the process.
-    pub fn shed_forwards(self, clock: Clock, effects: &mut Effects) {
-        self.node.requests.shed_forwards(&mut self.node.call(clock, 0, effects));
+    /// Frees the requests that hold much. Call this at the limit of the process, or for a frame that doesn't fit.
+    pub fn shed_requests(self, clock: Clock, effects: &mut Effects) {
+        self.node.requests.shed_requests(&mut self.node.call(clock, 0, effects));
     }
 
     /// Runs one short step of defragmentation in a partition. Returns `None` after the partition's last entry.

@@ -114,6 +114,13 @@ impl PeersApi<'_> {
         }
     }
 
+    /// Reports that a [long forward](Message::long_forward) was skipped for lack of memory. Its sender will repeat it.
+    pub fn skipped(self, from: &MemberName, id: u64, clock: Clock) {
+        if !mutant!("skipped_forward_is_not_returned") {
+            self.node.requests.return_later(from, id, clock.now);
+        }
+    }
+
     /// Handles a relayed message for this member, or passes on one that `peer` has written for another member.
     fn receive_relayed(self, peer: &MemberName, relayed: Box<Relayed>, cx: &mut CallContext<'_>) -> Option<Message> {
         if relayed.to != *cx.own_name() {

@@ -1,8 +1,9 @@
-//! Makes a task wait for memory (rule M5, memory of tasks) and for its turn among slow tasks (rule M6, slow lane).
+//! Makes a task wait for memory (rules M5 and M7) and for its turn among slow tasks (rule M6, slow lane).
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use async_lock::{Semaphore, SemaphoreGuardArc};
+use mizuya_limits::Claim;
 use mizuya_settings::memory::TASKS;
 use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, entries::MIN_SHARED_VALUE, resp::Reply};
 
@@ -10,7 +11,13 @@ use super::{
     attempt::Failure,
     router::{ABORTED, Router, Stage},
 };
-use crate::replica::errors::{given_up, too_busy};
+use crate::{
+    replica::{
+        MAX_QUEUE_WAIT,
+        errors::{given_up, growing_too_fast, too_busy},
+    },
+    task_resources::slow_tasks::MAX_WAIT,
+};
 
 /// Poll interval of a task that waits for memory held by other tasks.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
@@ -23,6 +30,22 @@ impl Router {
     pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
         let has_written = self.mailbox.lock().has_written;
         self.reserve_at(if has_written { Stage::Begun } else { Stage::Refusable }, bytes).await
+    }
+
+    /// Waits until the process can take a block of this size (rule M7, room). An attempt fails instead of waiting.
+    pub(super) async fn claim(&mut self, stage: Stage, bytes: usize) -> Result<Claim, Reply> {
+        let end = self.clock() + if stage == Stage::Refusable { MAX_QUEUE_WAIT } else { MAX_WAIT };
+        loop {
+            if let Some(claim) = self.task_resources.memory.room.claim(mutant!("tasks_claim_nothing", bytes, 0)) {
+                return Ok(claim);
+            }
+            self.mailbox.lock().is_slow = true;
+            if self.attempt.is_some() || self.clock().now >= end {
+                self.fail(Failure::NotNow);
+                return Err(growing_too_fast());
+            }
+            self.sleep_until(self.clock() + MEMORY_POLL).await;
+        }
     }
 
     pub(super) async fn reserve_at(&mut self, stage: Stage, bytes: usize) -> Result<(), Reply> {

@@ -21,13 +21,10 @@ use super::{
     isolation::{Body, Fallback, isolated},
     keys,
     mailbox::{Outgoing, Output},
-    router::{CommandResult, Part, Router},
+    router::{CommandResult, Part, Router, Stage},
     script,
 };
-use crate::{
-    replica::errors::growing_too_fast,
-    task_resources::known_scripts::{KnownScript, Locality},
-};
+use crate::task_resources::known_scripts::{KnownScript, Locality};
 
 /// Runs a command such as `RENAME`, `SUNIONSTORE` or `MSETNX` whose keys are in several partitions.
 pub(super) async fn cross_slot(
@@ -122,10 +119,10 @@ pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> Com
     match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
         (b"load", [source]) => {
             declared_access(source)?;
-            let copies = task_resources.memory.room.claim(SOURCE_COPIES * source.len()).ok_or_else(growing_too_fast)?;
+            let copies = router.claim(Stage::Refusable, SOURCE_COPIES * source.len()).await?;
             mizuya_script::check(source)?;
             drop(copies);
-            let script = script::remember(router, source)?;
+            let script = script::remember(router, source).await?;
             router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source]).await?;
             Ok(Reply::Bulk(script.sha.clone()))
         }

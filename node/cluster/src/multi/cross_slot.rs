@@ -34,7 +34,7 @@ use mizuya_store::{
 
 use super::{
     attempt::Limit,
-    router::{CommandResult, Router},
+    router::{CommandResult, Router, Stage},
 };
 use crate::{replica::MAX_LOG_BYTES, task_resources::MAX_ATOMIC_SCRIPT_TIME};
 
@@ -179,8 +179,11 @@ impl Steps<'_> {
     /// Runs a combination of about this many bytes, and writes the result to its destination.
     async fn store(&mut self, combination: Combination, bytes: usize) -> CommandResult {
         let destination = combination.destination.clone();
+        // The first copy exists already.
+        let copies = self.router.claim(Stage::Refusable, (COPIES - 1) * bytes).await?;
         let (reply, result) =
             if bytes <= SMALL_BYTES { combination.run()? } else { self.router.compute(|| combination.run()).await?? };
+        drop(copies);
         match (destination.as_deref(), result) {
             (Some(key), Some(dump)) => self.restore(self.database, key, &dump, true).await?,
             (Some(key), None) => self.call(&[b"del", key]).await?,
@@ -472,11 +475,16 @@ impl Combination {
     /// Runs the command. Returns its reply, and the destination's new value if there is one.
     fn run(self) -> Result<(Reply, Option<Dump>), Reply> {
         let Self { mut scratch, sources, args, destination } = self;
+        let mut keys = Vec::with_capacity(sources.len());
         for (key, Dump { payload, ttl }) in sources {
             scratch.run(&[b"restore", &key, ttl.to_string().as_bytes(), &payload])?;
+            keys.push(key);
         }
         let reply = scratch.run(&borrow_args(&args))?;
         let Some(key) = destination else { return Ok((reply, None)) };
+        for source in keys.iter().filter(|source| **source != key) {
+            scratch.run(&[b"del", source])?;
+        }
         let result = Dump::new(scratch.run(&[b"dump", &key])?, &scratch.run(&[b"pttl", &key])?);
         Ok((reply, result))
     }

@@ -366,17 +366,13 @@ impl Router {
         let has_effects = requests.iter().any(|outgoing| outgoing.database != Database::SCRIPTS);
         self.mailbox.lock().send(requests);
         let max_bytes = 2 * self.task_resources.max_value() + MAX_ROUND_BYTES;
-        loop {
-            poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
-            let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);
-            bytes += self.attempt.as_ref().map_or(0, |attempt| attempt.bytes);
-            if self.reserve_at(Stage::Begun, bytes).await.is_err() {
-                self.drop_replies_beyond(0, &accesses);
-            }
-            if !self.fetch_remote_replies() {
-                break;
-            }
+        self.wait_for_round().await;
+        let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);
+        bytes += self.attempt.as_ref().map_or(0, |attempt| attempt.bytes);
+        if self.reserve_at(Stage::Begun, bytes).await.is_err() {
+            self.drop_replies_beyond(0, &accesses);
         }
+        self.fetch_remote_replies(&accesses).await;
         let mut mailbox = self.mailbox.lock();
         let round = mailbox.round.iter_mut().map(|slot| std::mem::replace(slot, Slot::Here(Reply::Nil)));
         let replies: Vec<_> =
@@ -405,18 +401,35 @@ impl Router {
         bytes
     }
 
-    /// Starts fetching the replies that primaries hold. Returns whether any reply is still pending.
-    fn fetch_remote_replies(&self) -> bool {
-        let mut mailbox = self.mailbox.lock();
-        let Mailbox { round, fetches, pending, .. } = &mut *mailbox;
-        for slot in round {
-            if let Slot::Remote { id, bytes } = *slot {
-                fetches.push((id, bytes as u64));
-                *slot = Slot::Fetching { id, bytes, received: BytesMut::with_capacity(bytes) };
-                *pending += 1;
+    /// Fetches the replies that primaries hold. Only reads are refused soon for a lack of memory, because the reply to
+    /// a write may have the only copy of a value.
+    async fn fetch_remote_replies(&mut self, accesses: &[Access]) {
+        let is_remote = |slot: &&Slot| matches!(slot, Slot::Remote { .. });
+        let bytes = self.mailbox.lock().round.iter().filter(is_remote).map(Slot::bytes).sum();
+        if bytes == 0 {
+            return;
+        }
+        let stage = if accesses.contains(&Access::Write) { Stage::Begun } else { Stage::Refusable };
+        let claim = self.claim(stage, bytes).await;
+        {
+            let mut mailbox = self.mailbox.lock();
+            let Mailbox { round, fetches, pending, .. } = &mut *mailbox;
+            for (slot, access) in round.iter_mut().zip(accesses) {
+                let Slot::Remote { id, bytes } = *slot else { continue };
+                fetches.push((id, if claim.is_ok() { bytes as u64 } else { 0 }));
+                *pending += usize::from(claim.is_ok());
+                *slot = match (&claim, access) {
+                    (Ok(_), _) => Slot::Fetching { id, bytes, received: BytesMut::with_capacity(bytes) },
+                    (Err(error), Access::Read) => Slot::Here(error.clone()),
+                    (Err(_), Access::Write) => Slot::Here(too_long(Access::Write)),
+                };
             }
         }
-        *pending > 0
+        self.wait_for_round().await;
+    }
+
+    async fn wait_for_round(&self) {
+        poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
     // ---- time
@@ -462,7 +475,7 @@ impl Router {
             Box::new(move || *shared.lock() = Some(job())),
         ))
         .await;
-        poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
+        self.wait_for_round().await;
         result.lock().take().ok_or_else(|| Reply::error("ERR the command failed"))
     }
 

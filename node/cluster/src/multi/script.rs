@@ -10,7 +10,7 @@ use mizuya_store::{
     commands::{
         Access, Args, Database, Route, borrow_args,
         command_table::{Command, CommandId, FEW_ARGS},
-        request::{Script, footprint, size_of_args},
+        request::{Script, size_of_args},
         route,
         script::{Arguments, Calls, access_of, allows_oom, declared_access, no_script},
     },
@@ -22,13 +22,17 @@ use super::{
     cross_slot::COPIES,
     keys::{self, Scatter},
     prefetch::Prefetched,
-    router::{ABORTED, CommandResult, Router},
+    router::{ABORTED, CommandResult, Router, Stage},
 };
 use crate::{
     effects::MAX_WORK_AT_ONCE,
     partitions::pinned::has_found_nothing,
-    replica::errors::{growing_too_fast, too_busy},
-    task_resources::{MAX_ATOMIC_SCRIPT_TIME, TaskResources, known_scripts::KnownScript, running_scripts::SlowScript},
+    replica::errors::too_busy,
+    task_resources::{
+        MAX_ATOMIC_SCRIPT_TIME,
+        known_scripts::KnownScript,
+        running_scripts::{SlowScript, interpreter_copies},
+    },
 };
 
 /// CPU time limit of a script that is too large for isolation.
@@ -58,12 +62,12 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
     }
     if command.names_script() {
         return match router.call(Database::SCRIPTS, &[b"get", &args[1].to_ascii_lowercase()]).await? {
-            Reply::Bulk(source) => remember(router, &source),
+            Reply::Bulk(source) => remember(router, &source).await,
             _ => Err(no_script()),
         };
     }
     declared_access(args[1])?;
-    let script = remember(router, args[1])?;
+    let script = remember(router, args[1]).await?;
     // If storing fails, a later `EVALSHA` may get `NOSCRIPT`, and the client sends the source again.
     let stored = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
     if stored != Ok(Reply::Nil) {
@@ -80,10 +84,9 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
 }
 
 /// Copies a script to this node's table, if there is room to compile it too.
-pub(super) fn remember(router: &Router, source: &[u8]) -> Result<Arc<KnownScript>, Reply> {
-    let TaskResources { memory, known_scripts, .. } = &*router.task_resources;
-    let _copies = memory.room.claim((1 + SOURCE_COPIES) * source.len()).ok_or_else(growing_too_fast)?;
-    Ok(known_scripts.remember(source))
+pub(super) async fn remember(router: &mut Router, source: &[u8]) -> Result<Arc<KnownScript>, Reply> {
+    let _copies = router.claim(Stage::Refusable, (1 + SOURCE_COPIES) * source.len()).await?;
+    Ok(router.task_resources.known_scripts.remember(source))
 }
 
 /// Builds the script request for `EVAL`, `EVALSHA` or their `_RO` variants.
@@ -118,12 +121,8 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         Calls::new(script.into(), database, task_resources.authorize(), &task_resources.default_map, || {
             task_resources.time_in_micros(started)
         });
-    let copies = footprint(&script.keys) + footprint(&script.args) + SOURCE_COPIES * script.source.len();
-    let mut arguments = task_resources.memory.room.claim(copies);
-    if arguments.is_none() {
-        router.fail(Failure::NotNow);
-        return Err(growing_too_fast());
-    }
+    let copies = interpreter_copies(&script.source, &script.keys, &script.args);
+    let mut arguments = Some(router.claim(Stage::Refusable, copies).await?);
     let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, task_resources.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
     let mut pending = PendingWrites::default();

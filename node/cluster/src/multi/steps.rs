@@ -61,7 +61,7 @@ pub(super) async fn plan(
             Ok(Route::Connection) => {
                 // `SCRIPT LOAD` runs last, but a later `EVALSHA` of the transaction needs the script.
                 if command.id == CommandId::Script && args[1].eq_ignore_ascii_case(b"load") {
-                    script::remember(router, args[2])?;
+                    script::remember(router, args[2]).await?;
                 }
                 Work::Connection
             }

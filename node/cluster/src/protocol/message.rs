@@ -25,7 +25,7 @@ use bytes::Bytes;
 use mizuya_store::{
     commands::request::{AttemptId, Request},
     compression::{Dictionaries, Dictionary, DictionaryId, RuleId},
-    entries::{BucketUsage, Op, Piece, RangeDigest, Record, statistics::miniatures},
+    entries::{BucketUsage, MIN_ADOPTED_VALUE, Op, Piece, RangeDigest, Record, statistics::miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
@@ -47,6 +47,9 @@ use crate::{
         saved_state::SavedState,
     },
 };
+
+/// A request of this size is the only unanswered one of its connection, or the last (rule M7, room).
+pub const LONG_REQUEST: usize = MIN_ADOPTED_VALUE;
 
 /// A node's identity and settings. It is the first message on every stream, and is repeated until the node is a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -449,6 +452,12 @@ impl Message {
             Self::Chunk(_) => self.weight(),
             _ => 0,
         }
+    }
+
+    /// Returns the id and the footprint of a [long](LONG_REQUEST) forward, which its receiver may skip unread.
+    pub fn long_forward(&self) -> Option<(u64, usize)> {
+        let Self::Forward(Forward { id, body, .. }) = self else { return None };
+        Some((*id, body.footprint())).filter(|(_, bytes)| *bytes >= LONG_REQUEST)
     }
 
     /// Returns the message's approximate size in a frame, in bytes. Keys and values are counted, topologies are

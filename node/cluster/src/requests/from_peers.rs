@@ -7,14 +7,13 @@ use super::{
     Envelope, Requests,
     execute::batch::BatchRun,
     forward::{MAX_HOPS, long_replies::LEAST_CREDIT, outcomes::unreadable_reply, table::CommandEntry},
-    withdraw::LONG_REQUEST,
 };
 use crate::{
     call::CallContext,
     membership::member::{MemberName, MemberState},
     protocol::{
         forward_batch::{ForwardBatch, ReplyBatch},
-        message::{Forward, Forwarded, Message},
+        message::{Forward, Forwarded, LONG_REQUEST, Message},
         origin::{Origin, WHOLE_REPLY},
     },
     replica::errors::not_begun,

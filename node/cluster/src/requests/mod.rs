@@ -34,7 +34,7 @@ pub mod gather;
 pub mod near_cache;
 mod queue;
 mod serve;
-pub(crate) mod withdraw;
+mod withdraw;
 
 use std::{
     collections::VecDeque,

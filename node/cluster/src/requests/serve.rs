@@ -250,25 +250,25 @@ fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Op
     let is_pipeline_running =
         || cx.shared.slow_lane.is_serving(request.connection(cx), now) && !mutant!("slow_pipeline_times_out");
     let partitions = &cx.shared.partitions;
-    let is_out_of_room = || {
-        let is_tight = !cx.is_busy() && !partitions.room.fits(2 * partitions.max_value());
-        partitions.is_out_of_room(request.body.cost()) || is_tight
-    };
     if now < request.deadline {
         None
     } else if request.call().is_some() {
         Some(Declined::Conflict.reply())
-    } else if keys.is_empty() && is_out_of_room() {
-        Some(growing_too_fast())
-    } else if keys.is_empty() && is_pipeline_running() {
-        None
-    } else if keys.is_empty() && !cx.is_busy() && cx.shared.task_resources.running_scripts.hungry.is_set(now) {
-        Some(growing_too_fast())
-    } else if !keys.is_empty() || !cx.is_busy() {
+    } else if !keys.is_empty() {
         Some(still_locked(request.partition))
-    } else {
+    } else if partitions.is_out_of_room(request.body.cost()) {
+        Some(growing_too_fast())
+    } else if is_pipeline_running() {
+        None
+    } else if cx.is_busy() {
         cx.shared.task_resources.report.overloaded(&request.name(), now);
         Some(too_busy())
+    } else if cx.shared.task_resources.running_scripts.hungry.is_set(now)
+        || !partitions.room.fits(2 * partitions.max_value() + request.body.footprint())
+    {
+        Some(growing_too_fast())
+    } else {
+        Some(still_locked(request.partition))
     }
 }
 

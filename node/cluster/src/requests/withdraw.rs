@@ -1,13 +1,9 @@
-//! Takes waiting requests out of their queues: those whose client has given up (rule C10, late writes), and those of
-//! other members for which there is no memory (rule M7, room).
+//! Takes waiting requests out of their queues: those whose client has given up (rule C10, late writes), and those for
+//! which there is no memory (rule M7, room).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mizuya_store::{
-    clock::Millis,
-    entries::{MIN_ADOPTED_VALUE, MIN_SHARED_VALUE},
-    partition::Partition,
-};
+use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE, partition::Partition};
 
 use super::{Envelope, LATE_AFTER, Requests, queue::Lanes};
 use crate::{
@@ -15,21 +11,17 @@ use crate::{
     call::CallContext,
     membership::member::MemberName,
     protocol::{
-        message::{Forwarded, Message},
+        message::{Forwarded, LONG_REQUEST, Message},
         origin::Origin,
     },
     replica::errors::{given_up, growing_too_fast, not_begun},
     task_resources::slow_tasks::MAX_WAIT,
 };
 
-/// A request of this size is the only unanswered one of its connection, or the last (rule M7, room).
-pub const LONG_REQUEST: usize = MIN_ADOPTED_VALUE;
-
 /// A forward that was not executed, and whose sender doesn't know that yet.
 pub(super) struct DroppedForward {
     from: MemberName,
     id: u64,
-    epoch: u64,
     until: Millis,
 }
 
@@ -90,9 +82,14 @@ impl Requests {
     /// Drops a [long](LONG_REQUEST) forward if it has to wait, because its sender has a copy anyway.
     pub(super) fn drop_long(&self, partition: Partition, from: &MemberName, id: u64, cx: &mut CallContext<'_>) {
         let is_it = |request: &Envelope| request.keeps_order() && request.id_at(from) == Some(id);
-        let Some(request) = self.queues.change(partition, |lanes| lanes.extract(is_it, cx)).pop() else { return };
-        let until = cx.now() + Shedding::STALL;
-        self.dropped.lock().push_back(DroppedForward { from: from.clone(), id, epoch: request.epoch, until });
+        if !self.queues.change(partition, |lanes| lanes.extract(is_it, cx)).is_empty() {
+            self.return_later(from, id, cx.now());
+        }
+    }
+
+    /// Records a forward that was dropped, or skipped unread.
+    pub(crate) fn return_later(&self, from: &MemberName, id: u64, now: Millis) {
+        self.dropped.lock().push_back(DroppedForward { from: from.clone(), id, until: now + Shedding::STALL });
     }
 
     /// Lets the senders repeat the dropped forwards: the oldest one if there is room, and all that have waited long.
@@ -100,19 +97,22 @@ impl Requests {
         let mut has_room = !cx.shared.partitions.room.is_full();
         let mut dropped = self.dropped.lock();
         while let Some(next) = dropped.pop_front_if(|next| std::mem::take(&mut has_room) || cx.now() >= next.until) {
-            cx.send(&next.from, Message::Forwarded { id: next.id, outcome: Forwarded::NotExecuted(next.epoch) });
+            cx.send(&next.from, Message::Forwarded { id: next.id, outcome: Forwarded::NotExecuted(0) });
         }
     }
 
-    /// Refuses the waiting requests of other members, except for short ones. Each member limits only its own.
-    pub(crate) fn shed_forwards(&self, cx: &mut CallContext<'_>) {
+    /// Refuses the waiting requests that hold much, and frees the copies of long forwards. For the requests of other
+    /// members, less counts as much, because each member limits only its own.
+    pub(crate) fn shed_requests(&self, cx: &mut CallContext<'_>) {
         let is_shed = |request: &Envelope| {
-            matches!(request.origin, Origin::Peer { .. })
-                && request.keeps_order()
-                && request.body.size() >= MIN_SHARED_VALUE
+            let least = if matches!(request.origin, Origin::Peer { .. }) { MIN_SHARED_VALUE } else { LONG_REQUEST };
+            request.keeps_order() && request.body.size() >= least
         };
         for request in self.withdraw(|lanes| lanes.extract(is_shed, cx)) {
             cx.reply(request.origin, growing_too_fast());
+        }
+        if !mutant!("long_forward_keeps_its_copy") {
+            self.forwards.lock().forget_long_writes();
         }
     }
 

@@ -11,7 +11,8 @@ use std::{
 
 use async_lock::Semaphore;
 use mizuya_limits::{LARGE_BLOCK, Pool, Reservation, Room};
-use mizuya_store::{clock::Millis, resp::Reply};
+use mizuya_script::SOURCE_COPIES;
+use mizuya_store::{clock::Millis, commands::request::footprint, resp::Reply};
 use parking_lot::Mutex;
 
 /// Maximum number of concurrent isolated scripts. Each has an interpreter and a stack.
@@ -30,6 +31,12 @@ const LEAST_HEAP: usize = 1 << 20;
 const KILLABLE: u8 = 0;
 const HAS_WRITTEN: u8 = 1;
 const KILLED: u8 = 2;
+
+/// Returns the bytes that an interpreter copies before its script begins.
+#[inline]
+pub(crate) fn interpreter_copies(source: &[u8], keys: &[impl AsRef<[u8]>], args: &[impl AsRef<[u8]>]) -> usize {
+    footprint(keys) + footprint(args) + SOURCE_COPIES * source.len()
+}
 
 pub(crate) struct RunningScripts {
     pub(crate) isolated: Arc<Semaphore>,

@@ -6,7 +6,7 @@
 
 use std::{io, os::fd::AsFd, time::Duration};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mizuya_cluster::protocol::message::Lane;
 use mizuya_limits::LARGE_BLOCK;
 use mizuya_wire::peer::{Frame, Opening};
@@ -34,8 +34,6 @@ const MAX_OPENING_BYTES: usize = 4 << 10;
 /// lets a task read 128 times before it yields, which must stay short (rule M3, short work).
 const READ_BYTES: usize = 16 << 10;
 const LENGTH_BYTES: usize = 4;
-/// A larger frame has only one message. It is sent in pieces, and the buffer that receives it is not kept.
-pub(super) const LARGE_BYTES: usize = LARGE_BLOCK;
 
 pub(super) type Frames = Framed<Socket, FrameCodec>;
 
@@ -96,22 +94,37 @@ pub(super) fn opening(opening: Opening) -> Output {
     Output::Frame(Frame { opening: Some(opening), ..Frame::default() })
 }
 
-/// Decodes an empty frame before each large one, so that its receiver can wait before the memory is allocated.
+/// Decodes an empty frame before each one above [`LARGE_BLOCK`], so that its receiver can wait before the memory is
+/// allocated. The buffer of such a frame is not kept.
 pub(super) struct FrameCodec {
     lengths: LengthDelimitedCodec,
-    /// The length of a frame has been read.
-    is_in_frame: bool,
+    at: At,
     announced: Option<usize>,
+}
+
+/// The position in the stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum At {
+    Length,
+    Content,
+    SkippedLength,
+    /// With the number of bytes that are left to skip.
+    SkippedContent(usize),
 }
 
 impl FrameCodec {
     fn new(lengths: LengthDelimitedCodec) -> Self {
-        Self { lengths, is_in_frame: false, announced: None }
+        Self { lengths, at: At::Length, announced: None }
     }
 
     /// Returns the length of the next frame, if the last one has only announced it.
     pub(super) fn take_announced(&mut self) -> Option<usize> {
         self.announced.take()
+    }
+
+    /// Discards the next frame as it arrives. The last one must have been a real one.
+    pub(super) fn skip_next(&mut self) {
+        self.at = At::SkippedLength;
     }
 }
 
@@ -120,17 +133,28 @@ impl Decoder for FrameCodec {
     type Error = io::Error;
 
     fn decode(&mut self, buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
-        if let Some(header) = buffer.first_chunk().filter(|_| !self.is_in_frame) {
-            self.is_in_frame = true;
-            let length = u32::from_be_bytes(*header) as usize;
-            if (LARGE_BYTES + 1..=self.lengths.max_frame_length()).contains(&length) {
-                self.announced = Some(length);
-                return Ok(Some(Frame::default()));
+        while self.at != At::Content {
+            let length = buffer.first_chunk().map(|header| u32::from_be_bytes(*header) as usize);
+            match (self.at, length) {
+                (At::Length, Some(length)) => {
+                    self.at = At::Content;
+                    if (LARGE_BLOCK + 1..=self.lengths.max_frame_length()).contains(&length) {
+                        self.announced = Some(length);
+                        return Ok(Some(Frame::default()));
+                    }
+                }
+                (At::SkippedLength, Some(length)) => self.at = At::SkippedContent(LENGTH_BYTES + length),
+                (At::SkippedContent(left), _) if !buffer.is_empty() => {
+                    let skipped = left.min(buffer.len());
+                    buffer.advance(skipped);
+                    self.at = if skipped == left { At::Length } else { At::SkippedContent(left - skipped) };
+                }
+                _ => return Ok(None),
             }
         }
         let Some(frame) = self.lengths.decode(buffer)? else { return Ok(None) };
-        self.is_in_frame = false;
-        if frame.len() > LARGE_BYTES {
+        self.at = At::Length;
+        if frame.len() > LARGE_BLOCK {
             *buffer = BytesMut::from(&buffer[..]);
         }
         Frame::decode(frame.freeze()).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -191,15 +215,35 @@ mod tests {
     #[test]
     fn a_large_frame_is_announced_and_its_buffer_is_not_kept() {
         let mut codec = codec(MAX_FRAME_BYTES);
-        let frame = Frame { datagrams: vec![vec![0; 2 * LARGE_BYTES].into()], ..Frame::default() };
-        let mut received = BytesMut::with_capacity(3 * LARGE_BYTES);
+        let frame = Frame { datagrams: vec![vec![0; 2 * LARGE_BLOCK].into()], ..Frame::default() };
+        let mut received = BytesMut::with_capacity(3 * LARGE_BLOCK);
         for piece in pieces_of(&frame) {
             codec.encode(Output::Piece(piece), &mut received).unwrap();
         }
         assert_eq!(codec.decode(&mut received).unwrap(), Some(Frame::default()));
         assert_eq!(codec.take_announced(), Some(frame.encoded_len()));
         assert!(codec.decode(&mut received).unwrap() == Some(frame));
-        assert!(!received.try_reclaim(LARGE_BYTES));
+        assert!(!received.try_reclaim(LARGE_BLOCK));
+    }
+
+    #[test]
+    fn a_skipped_frame_is_not_buffered_however_it_is_cut() {
+        let [skipped, next] = [300, 1].map(|it| Frame { datagrams: vec![vec![7; it].into()], ..Frame::default() });
+        let mut codec = codec(100);
+        let mut bytes = BytesMut::new();
+        for frame in [skipped, next.clone()] {
+            codec.encode(Output::Frame(frame), &mut bytes).unwrap();
+        }
+        for step in 1..=bytes.len() {
+            let (mut buffer, mut received) = (BytesMut::new(), Vec::new());
+            codec.skip_next();
+            for part in bytes.chunks(step) {
+                buffer.extend_from_slice(part);
+                received.extend(codec.decode(&mut buffer).unwrap());
+                assert!(buffer.len() <= LENGTH_BYTES);
+            }
+            assert_eq!(received, std::slice::from_ref(&next));
+        }
     }
 
     #[test]

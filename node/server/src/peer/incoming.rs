@@ -125,7 +125,7 @@ async fn receive(
     let engine = &port.engine;
     engine.links().peer_is_alive(name);
     let mut is_first = true;
-    while let Some(frame) = next_frame(&mut frames, engine.node().memory().room()).await? {
+    while let Some(frame) = next_frame(&mut frames, name, engine).await? {
         let Frame { messages, datagrams, .. } = frame;
         let has_entries = apply_messages(engine, name, generation, messages).await?;
         // The first frame contains a hello, after which this member opens a stream to the peer.
@@ -161,7 +161,7 @@ async fn apply_messages(
         let mut _copies = None;
         if message.weight() >= LARGE_BLOCK {
             engine.apply(std::mem::take(&mut effects));
-            _copies = Some(claim(engine.node().memory().room(), message.copied_bytes()).await?);
+            _copies = Some(claim(engine, message.copied_bytes()).await?);
             clock = engine.clock();
         }
         if let Message::Appends(Appends { sent, .. }) = &mut message {

@@ -17,8 +17,9 @@ use mizuya_cluster::{
         message::{Lane, Message},
     },
 };
+use mizuya_limits::LARGE_BLOCK;
 use mizuya_store::clock::Millis;
-use mizuya_wire::peer::{Frame, Opening};
+use mizuya_wire::peer::{Frame, LongForward, Opening};
 use smallvec::SmallVec;
 use tokio::{
     net::{TcpStream, lookup_host},
@@ -30,7 +31,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
     FRAME_BYTES, MAX_FRAME_BYTES, OURSELVES, PeerPort, StreamEvent,
-    frames::{Frames, LARGE_BYTES, OPENING_TIMEOUT, Output, PREFACE, frames, opening, prepare},
+    frames::{Frames, OPENING_TIMEOUT, Output, PREFACE, frames, opening, prepare},
     pieces::pieces_of,
 };
 use crate::engine::links::{Link, LinkError, connect_timeout};
@@ -285,7 +286,7 @@ impl PeerStreams {
             let now = self.port.engine.clock().now;
             let messages = self.port.engine.node().peers().take_control_messages(&self.name);
             let messages = messages.into_iter().map(|message| codec::to_wire(message, now)).collect();
-            let frame = Frame { messages, datagrams: self.link.take_datagrams(), opening: None };
+            let frame = Frame { messages, datagrams: self.link.take_datagrams(), ..Frame::default() };
             if frame.messages.is_empty() && frame.datagrams.is_empty() {
                 self.link.has_control_messages.notified().await;
             } else if let Err(error) = frames.send(Output::Frame(frame)).await {
@@ -328,18 +329,20 @@ fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec
     let mut filled = 0;
     let count = messages.len();
     for message in messages {
+        let next = message.long_forward().map(|(id, bytes)| LongForward { id, bytes: bytes as u64 });
         let bytes = message.weight();
         let message = codec::to_wire(message, now);
         filled += bytes;
         match frames.last_mut() {
-            Some(Output::Frame(frame)) if filled <= LARGE_BYTES => frame.messages.push(message),
-            _ if bytes <= LARGE_BYTES => {
+            Some(Output::Frame(frame)) if filled <= LARGE_BLOCK && next.is_none() => frame.messages.push(message),
+            _ if bytes <= LARGE_BLOCK && next.is_none() => {
                 let mut messages = Vec::with_capacity(count);
                 messages.push(message);
                 frames.push(Output::Frame(Frame { messages, ..Frame::default() }));
                 filled = bytes;
             }
             _ if bytes <= MAX_FRAME_BYTES - FRAME_BYTES => {
+                frames.extend(next.is_some().then(|| Output::Frame(Frame { next, ..Frame::default() })));
                 frames.extend(pieces_of(&Frame { messages: vec![message], ..Frame::default() }).map(Output::Piece));
             }
             _ => tracing::error!(%peer, bytes, "dropped a message that is too large for a frame"),

@@ -91,7 +91,7 @@ mod as_root {
         let long = &vec![b'x'; 19 << 20][..];
         let comment = &[b"return 1 --", long].concat()[..];
         let many = |name: &'static [u8]| [&[name][..], &vec![&b"k"[..]; 500_000]].concat();
-        let commands: [&[&[u8]]; 9] = [
+        let commands: [&[&[u8]]; 12] = [
             &many(b"RPUSH"),
             &many(b"EXISTS"),
             &[b"MSET", b"a", long, b"b", long],
@@ -101,6 +101,9 @@ mod as_root {
             &[b"SET", b"a", long, b"GET"],
             &[b"HSET", b"hash", b"short", b"x", b"long", &long[..16 << 20], b"last", b"x"],
             &[b"DUMP", b"hash"],
+            &[b"SADD", b"source", &long[..16 << 20]],
+            &[b"SUNIONSTORE", b"union", b"source"],
+            &[b"COPY", b"source", b"copy", b"REPLACE"],
         ];
         for command in commands {
             crowd(&pods, 3, |_, mut client| {

@@ -8,13 +8,13 @@
 
 use std::time::Duration;
 
-use mizuya_script::{Call, Limits, SOURCE_COPIES};
+use mizuya_script::{Call, Limits};
 use mizuya_store::{
     commands::{
         borrow_args,
         command_table::Cost,
         only_partition, partition_of_only_key,
-        request::{KeySet, Script, footprint, size_of_args},
+        request::{KeySet, Script, size_of_args},
         script::{Arguments, Calls, Rights, access_of, allows_oom},
     },
     entries::mix,
@@ -33,7 +33,7 @@ use crate::{
     protocol::origin::{Origin, RequestId},
     replica::{MAX_QUEUE_WAIT, PartitionCopy},
     requests::{BatchContext, Execution, NOT_NOW, RoutedCommand, queue::Queues},
-    task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
+    task_resources::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality, running_scripts::interpreter_copies},
 };
 
 /// A script may block its thread for half the replica timeout, but no longer than this.
@@ -86,8 +86,7 @@ impl Invocation<'_> {
             Limits { overtime_until, ..Limits::new(MAX_ATOMIC_SCRIPT_TIME, task_resources.max_value()) }
         };
         let for_memory = Halt::for_memory(copy);
-        // The interpreter makes these before the script begins.
-        let copies = footprint(keys) + footprint(args) + SOURCE_COPIES * source.len();
+        let copies = interpreter_copies(source, keys, args);
         let mut arguments = cx.shared.partitions.claim(copies);
         let heap = running.reserve_heap(&cx.shared.partitions.room, limits.memory, copies);
         let is_heap_reduced = heap.amount() < limits.memory;

@@ -50,8 +50,12 @@ pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> 
             {
                 return Err(Halt::Locked(keys));
             }
-            let may_halt = transaction.at_limit == AtLimit::Undo || bytes >= LARGE_BLOCK;
-            if may_halt || cx.shared.partitions.protection.rules().pin_keys() {
+            let partitions = &cx.shared.partitions;
+            // Also a short step may need a claim, for the value that it changes or returns.
+            let may_lack_room = partitions.room.spare() < 2 * partitions.max_value()
+                && !mutant!("transaction_without_room_runs_in_part");
+            let may_halt = transaction.at_limit == AtLimit::Undo || bytes >= LARGE_BLOCK || may_lack_room;
+            if may_halt || partitions.protection.rules().pin_keys() {
                 copy.begin_undoable();
             }
             execute_steps(copy, scope, transaction, cx)

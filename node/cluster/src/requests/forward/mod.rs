@@ -153,7 +153,8 @@ impl Forwarder<'_> {
             self.queues.forwarded(*partition, is_direct.then_some(&outbox));
         }
         let deadline = cx.now() + FORWARD_TIMEOUT;
-        let former = forwards.open.insert(id, OpenForward { request, via, deadline, read, reply_credit });
+        let open = OpenForward { request, via, deadline, read, reply_credit, is_forgotten: false };
+        let former = forwards.open.insert(id, open);
         debug_assert!(former.is_none(), "rule F1: two forwards have the id {id}");
         forwards.check_invariants();
         Ok(())

@@ -18,9 +18,9 @@ use crate::{
     call::CallContext,
     effects::LongReply,
     membership::member::{MemberName, MemberState},
-    protocol::origin::Origin,
+    protocol::{message::LONG_REQUEST, origin::Origin},
     replica::errors::{growing_too_fast, not_begun, outcome_unknown, stream_broke},
-    requests::{Envelope, quorum_error, withdraw::LONG_REQUEST},
+    requests::{Envelope, quorum_error},
 };
 
 impl Forwarder<'_> {
@@ -90,10 +90,10 @@ impl Forwarder<'_> {
 
     /// Requeues a request that the peer did not execute. It is retried once this member's topology has reached `epoch`.
     pub(crate) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
-        let OpenForward { request, .. } = self.forwards.lock().remove(id)?;
+        let OpenForward { request, is_forgotten, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
-        if cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.footprint() >= LONG_REQUEST {
-            // Its primary keeps returning it for lack of memory.
+        // Its primary may keep returning a long request for lack of memory.
+        if is_forgotten || cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.footprint() >= LONG_REQUEST {
             cx.reply(request.origin, growing_too_fast());
             return partition;
         }

@@ -25,6 +25,7 @@ use crate::{
     membership::member::MemberName,
     protocol::{
         forward_batch::BatchedCommand,
+        message::LONG_REQUEST,
         origin::{Origin, RequestId, RequestOptions, WHOLE_REPLY},
     },
     requests::{
@@ -60,6 +61,8 @@ pub(crate) struct OpenForward {
     pub(crate) read: Option<ForwardedRead>,
     /// Bytes that are reserved for the reply.
     pub(crate) reply_credit: u32,
+    /// The request has lost its arguments to free memory, and can't be repeated.
+    pub(super) is_forgotten: bool,
 }
 
 /// Commands of one connection for one primary.
@@ -155,6 +158,7 @@ impl OpenBatch {
             request: self.commands.envelope(index, self.sent),
             via: self.commands.primary.clone(),
             deadline: self.deadline,
+            is_forgotten: false,
         })
     }
 }
@@ -280,6 +284,16 @@ impl Forwards {
             unanswered.map(|(_, index)| (first_id.wrapping_add(index), &commands.primary, *sent))
         });
         single.map(|(id, open)| (*id, &open.via, open.request.arrived)).chain(batched)
+    }
+
+    /// Frees the arguments of the [long](LONG_REQUEST) writes. A replica may need that memory to receive their changes,
+    /// without which they are never answered.
+    pub(crate) fn forget_long_writes(&mut self) {
+        for OpenForward { request, is_forgotten, .. } in self.open.values_mut() {
+            if request.command.is_some() && request.is_plain_write() && request.body.size() >= LONG_REQUEST {
+                (request.body, *is_forgotten) = (Request::Command(Vec::new()), true);
+            }
+        }
     }
 
     /// Unbatches the unanswered commands that were sent to `peer`.
