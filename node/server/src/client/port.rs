@@ -101,7 +101,7 @@ impl ClientPort {
     }
 
     /// Returns the state that the connections share.
-    pub fn shared(&self) -> &Port {
+    pub fn shared(&self) -> &Arc<Port> {
         &self.context.port
     }
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::{Headroom, Shedding};
 use mizuya_limits::{Allocated, Allowance};
-use mizuya_session::{LogLimit, memory::ClientMemory};
+use mizuya_session::{LogLimit, Port, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
 use tokio::{sync::watch, time::timeout};
@@ -34,6 +34,8 @@ const RETURN_SPARE_EVERY: Duration = Duration::from_secs(20);
 const RETURN_TIMEOUT: Duration = Duration::from_millis(5);
 /// Interval for reading the sockets' memory while the process is far from its limit. The kernel has to add it up first.
 const SOCKETS_EVERY: Duration = Duration::from_millis(100);
+/// The kernel's memory for a socket, its file and its place in `epoll`. A cgroup's own figure would include caches.
+const CONNECTION_BYTES: u64 = 4 << 10;
 /// Minimum interval between log messages of one kind.
 const LOG_EVERY: Duration = Duration::from_mins(10);
 
@@ -42,6 +44,7 @@ pub(crate) struct Watch {
     engine: Arc<Engine>,
     threads: Arc<Threads>,
     throttle: Arc<ReadThrottle>,
+    port: Arc<Port>,
     clients: Arc<ClientMemory>,
     cgroups: Cgroups,
     settings: watch::Receiver<Settings>,
@@ -69,7 +72,7 @@ impl Watch {
         engine: Arc<Engine>,
         threads: Arc<Threads>,
         throttle: Arc<ReadThrottle>,
-        clients: Arc<ClientMemory>,
+        port: Arc<Port>,
         settings: watch::Receiver<Settings>,
     ) -> Self {
         let max_bytes = engine.node().memory().max_bytes();
@@ -79,7 +82,8 @@ impl Watch {
             engine,
             threads,
             throttle,
-            clients,
+            clients: port.memory(),
+            port,
             cgroups: Cgroups::open(),
             settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
@@ -93,18 +97,19 @@ impl Watch {
         }
     }
 
-    /// Runs the checks forever. `shed_clients` returns whether it has disconnected a client.
-    pub(crate) async fn run(mut self, shed_clients: impl Fn(Shedding) -> bool) {
+    /// Runs the checks forever.
+    pub(crate) async fn run(mut self) {
         loop {
-            let pause = self.check(&shed_clients).await;
+            let pause = self.check().await;
             until_next(pause).await;
         }
     }
 
     /// Runs one check, and returns the interval of the checks.
-    async fn check(&mut self, shed_clients: impl Fn(Shedding) -> bool) -> Duration {
+    async fn check(&mut self) -> Duration {
         let now = self.engine.clock().now;
-        let mut resident = resident_anonymous();
+        let of_connections = self.port.connection_count() * CONNECTION_BYTES;
+        let mut resident = resident_anonymous() + of_connections;
         self.follow_limits(resident, now);
         self.huge_pages
             .allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().routing().is_receiving_copies);
@@ -119,7 +124,7 @@ impl Watch {
             // Most free memory belongs to the threads that serve connections. A busy one returns it later.
             let _ = timeout(RETURN_TIMEOUT, self.threads.run_on_each(return_free_memory)).await;
             return_free_memory();
-            resident = resident_anonymous();
+            resident = resident_anonymous() + of_connections;
             self.held = resident;
             self.returned = now;
         }
@@ -130,11 +135,11 @@ impl Watch {
         let of_clients = if self.headroom.is_short(charged) { of_clients() } else { 0 };
         self.headroom.observe_traffic(memory.room().measure_claims(), of_clients as u64, now);
         self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
-        self.throttle_clients(charged, now);
+        self.throttle_clients(charged, of_connections + self.socket_bytes, now);
         self.adjust_budget(resident, now);
         let for_long_reads = || self.clients.are_long_reads_stuck(now).then_some(Shedding::Stalled);
         let shedding = self.headroom.shedding(charged, now).or_else(for_long_reads);
-        if shedding.is_some_and(shed_clients) && self.logs.readers.allows(now, LOG_EVERY) {
+        if shedding.is_some_and(|it| self.port.shed_clients(it)) && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(
                 "the process is near its memory limit: disconnecting clients with many unread replies or unfinished \
                  commands"
@@ -175,10 +180,11 @@ impl Watch {
         self.headroom.follow_shrinking(container, resident, memory.bytes(), now);
     }
 
-    fn throttle_clients(&mut self, resident: u64, now: Millis) {
+    /// Of the `resident` bytes, `in_kernel` are not among those that a claim reads.
+    fn throttle_clients(&mut self, resident: u64, in_kernel: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
         let allowance = self.headroom.allowance(resident);
-        let ceiling = allowance.ceiling.saturating_sub(self.socket_bytes as usize);
+        let ceiling = allowance.ceiling.saturating_sub(in_kernel as usize);
         self.engine.node().memory().room().set(Allowance { ceiling, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
         self.throttle.allow(self.headroom.read_allowance(resident));

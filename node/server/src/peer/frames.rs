@@ -63,6 +63,12 @@ pub(super) fn frames(socket: Socket) -> Frames {
     Framed::new(socket, FrameCodec::new(lengths))
 }
 
+/// Limits what the kernel buffers while a stream waits for memory, which would be up to 32 MiB. The kernel doubles this,
+/// but takes at most `net.core.rmem_max`. That would slow down a distant peer.
+pub(super) fn limit_receive_buffer(socket: &TcpStream) -> io::Result<()> {
+    SockRef::from(socket).set_recv_buffer_size(1 << 20)
+}
+
 /// Prepares to receive an identified peer's messages: lifts the limit on frame size, leaves the login budget, and
 /// registers the socket with the calling runtime, or the former thread would still have to poll it.
 pub(super) fn receive_on_this_thread(frames: &mut Frames, lane: Lane) -> io::Result<()> {

@@ -21,6 +21,7 @@ use mizuya_cluster::{
     },
 };
 use mizuya_limits::LARGE_BLOCK;
+use mizuya_settings::Environment;
 use mizuya_store::clock::Millis;
 use mizuya_wire::peer::{self as wire, Frame, Opening};
 use parking_lot::Mutex;
@@ -34,10 +35,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     OURSELVES, PeerPort, StreamEvent,
     caller::Caller,
-    frames::{Frames, OPENING_TIMEOUT, opening, receive_on_this_thread},
+    frames::{Frames, OPENING_TIMEOUT, limit_receive_buffer, opening, receive_on_this_thread},
     large_frames::{claim, next_frame},
 };
-use crate::engine::Engine;
+use crate::{engine::Engine, security::metered};
 
 /// Streams that other members may have open to this one.
 const MAX_STREAMS: usize = 2048;
@@ -123,6 +124,9 @@ async fn receive(
 ) -> io::Result<()> {
     receive_on_this_thread(&mut frames, lane)?;
     let engine = &port.engine;
+    if engine.settings().environments().farthest < Environment::Wan {
+        limit_receive_buffer(metered(frames.get_mut()).tcp())?;
+    }
     engine.links().peer_is_alive(name);
     let mut is_first = true;
     while let Some(frame) = next_frame(&mut frames, name, engine).await? {

@@ -164,9 +164,8 @@ impl Server {
         server.spawn(http_cache::run(engine.clone(), threads.clone(), gate.clone(), origins.clone(), live.clone()));
         server.follow_settings(settings_file, reloads, gate.clone(), log_filter);
         if owns_process {
-            let port = clients.clone();
-            let watch = Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.shared().memory(), live);
-            server.spawn(watch.run(move |shedding| port.shared().shed_clients(shedding)));
+            let watch = Watch::new(engine.clone(), threads.clone(), throttle.clone(), clients.shared().clone(), live);
+            server.spawn(watch.run());
         }
         let peer_port = PeerPort {
             engine: engine.clone(),

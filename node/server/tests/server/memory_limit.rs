@@ -93,6 +93,8 @@ fn a_full_cache_keeps_what_fits_when_its_limit_is_halved() {
 }
 
 mod as_root {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
     use super::*;
 
     #[test]
@@ -176,6 +178,15 @@ mod as_root {
         let mut clients = [connect(&network), connect(&network)];
         let has_two_cores = thread::available_parallelism().unwrap().get() >= 2;
         assert_eq!(process.connection_threads(), if has_two_cores { 2 } else { 0 });
+        // The kernel charges the cgroup 20 MiB for these.
+        let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files).unwrap();
+        let open = |_| {
+            let mut client = network.client(1);
+            client.expect(&[("PING", "+PONG")]);
+            client
+        };
+        let _idle: Vec<_> = (0..5000).map(open).collect();
         for value_bytes in [2000, 200_000, PAGE_BYTES] {
             thread::scope(|scope| {
                 for (number, client) in clients.iter_mut().enumerate() {
