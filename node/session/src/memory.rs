@@ -20,10 +20,9 @@ use std::{
 };
 
 use mizuya_cluster::Shedding;
-use mizuya_cluster::protocol::message::LONG_REQUEST;
 use mizuya_limits::{Overdraft, Pool, Reservation, Room};
 use mizuya_settings::memory::CLIENTS;
-use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE, mutant};
+use mizuya_store::{clock::Millis, commands::request::LONG_REQUEST, entries::MIN_SHARED_VALUE, mutant};
 
 use crate::long_reads::LongReads;
 

@@ -505,6 +505,18 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::overload::a_long_write_that_does_not_fit_into_its_primary_is_skipped_and_repeated",
     ),
     mutant(
+        "long_source_makes_a_request_long",
+        "scenarios::overload::no_command_overtakes_a_request_that_is_longer_than_its_command",
+    ),
+    mutant(
+        "refused_element_is_put_back_once",
+        "scenarios::long_values::a_moved_element_is_put_back_however_long_both_keys_refuse_it",
+    ),
+    mutant(
+        "round_goes_on_after_a_long_command",
+        "scenarios::overload::no_step_of_a_command_without_isolation_overtakes_a_long_one",
+    ),
+    mutant(
         "long_forward_keeps_its_copy",
         "scenarios::overload::a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused",
     ),

@@ -24,7 +24,11 @@ struct Hosts {
 
 impl Hosts {
     fn new(seed: u64) -> Self {
-        let cluster = Cluster::healthy(ClusterSpec { max_bytes: MAX_BYTES as u64, ..ClusterSpec::THREE_NODES }, seed);
+        Self::with_memory(MAX_BYTES, seed)
+    }
+
+    fn with_memory(max_bytes: usize, seed: u64) -> Self {
+        let cluster = Cluster::healthy(ClusterSpec { max_bytes: max_bytes as u64, ..ClusterSpec::THREE_NODES }, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         Self { cluster, primary, other: 3 - primary - replica }
     }
@@ -111,6 +115,24 @@ fn a_command_waits_for_the_copies_that_it_makes_on_the_node_of_its_client() {
         hosts.set_ceiling(hosts.other, usize::MAX);
         assert!(!hosts.cluster.replies(socket, 1)[0].is_error());
     }
+}
+
+#[test]
+fn a_moved_element_is_put_back_however_long_both_keys_refuse_it() {
+    let mut hosts = Hosts::with_memory(8 * MAX_BYTES, 7);
+    let is_elsewhere = |key: &String| {
+        let partition = partition_of(key.as_bytes(), PARTITIONS);
+        partition != partition_of(b"t", PARTITIONS) && hosts_of(&hosts.cluster, partition.index()).0 == hosts.primary
+    };
+    let target = (0..1000).map(|number| format!("target{number}")).find(is_elsewhere).unwrap();
+    hosts.last_reply(&[&["RPUSH", "{t}source", &"x".repeat(8 * MIB)]]);
+    hosts.set_ceiling(hosts.primary, 0);
+    let socket = hosts.send(&[&["RPOPLPUSH", "{t}source", &target]]);
+    hosts.cluster.run_for(20_000);
+    hosts.set_ceiling(hosts.primary, usize::MAX);
+    assert!(hosts.cluster.replies(socket, 1)[0].is_error());
+    let lengths = ["{t}source", &target].map(|key| hosts.cluster.ask(hosts.other, &format!("LLEN {key}")));
+    assert_eq!(lengths, [Reply::Integer(1), Reply::Integer(0)]);
 }
 
 #[test]

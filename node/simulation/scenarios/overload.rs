@@ -318,6 +318,39 @@ fn a_long_write_that_does_not_fit_into_its_primary_is_skipped_and_repeated() {
 }
 
 #[test]
+fn no_command_overtakes_a_request_that_is_longer_than_its_command() {
+    let mut log = FullLog::new();
+    let script = format!("return redis.call('APPEND', KEYS[1], 'b') --{}", "x".repeat(4 << 20));
+    log.cluster.run_for(500);
+    set_room(&log.cluster, log.primary, Allowance::UNLIMITED);
+    let load = log.send_to(log.other, &[["SCRIPT", "LOAD", &script]]);
+    let Reply::Bulk(sha) = log.cluster.replies(load, 1).remove(0) else { panic!("the script was not loaded") };
+    let call = ["EVALSHA", str::from_utf8(&sha).unwrap(), "1", "{t}key"];
+    let first = log.send_to(log.other, &[call]);
+    assert_eq!(log.cluster.replies(first, 1), [Reply::Integer(1)]);
+
+    set_room(&log.cluster, log.primary, Allowance { ceiling: 0, ..Allowance::NONE });
+    let pipeline = log.send_to(log.other, &[&call[..], &["APPEND", "{t}key", "c"]]);
+    log.cluster.run_for(200);
+    set_room(&log.cluster, log.primary, Allowance::UNLIMITED);
+    assert_eq!(log.cluster.replies(pipeline, 2), [Reply::Integer(2), Reply::Integer(3)]);
+}
+
+#[test]
+fn no_step_of_a_command_without_isolation_overtakes_a_long_one() {
+    let mut log = FullLog::new();
+    log.cluster.run_for(500);
+    set_room(&log.cluster, log.primary, Allowance { ceiling: 0, ..Allowance::UNLIMITED });
+    let script =
+        "redis.call('DBSIZE') return redis.call('MSETEX', 3, '{t}key', ARGV[1], 'other', 1, '{t}key', 'short')";
+    let socket = log.send_to(log.other, &[["EVAL", script, "0", &"x".repeat(4 << 20)]]);
+    log.cluster.run_for(500);
+    set_room(&log.cluster, log.primary, Allowance::UNLIMITED);
+    assert_eq!(log.cluster.replies(socket, 1), [Reply::Integer(1)]);
+    assert_eq!(log.cluster.ask(log.other, "STRLEN {t}key"), Reply::Integer(5));
+}
+
+#[test]
 fn a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused() {
     for is_executed in [false, true] {
         let mut log = FullLog::new();

@@ -12,7 +12,8 @@
 //! | `MSETNX a 1 b 2` | `EXISTS a`, `EXISTS b`, `SET a 1`, `SET b 2` |
 //!
 //! The first three copy whole values to this node, so they read the values' sizes first, and reserve memory. If the
-//! values are too large for isolation, the steps run without it, in an order that loses no value.
+//! values are too large for isolation, the steps run without it. Only a moved element is then in neither key for a
+//! moment, because two clients must never get the same one.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -25,7 +26,7 @@ use mizuya_store::{
         copy_args, key_exists,
         keyspace_events::STEP_OF,
         partition,
-        request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
+        request::{LONG_REQUEST, Request, Step, Transaction, WatchedKey, footprint, unexpected_reply},
         scratch::Scratch,
         transaction::MAX_PROCESSED_BYTES,
     },
@@ -36,7 +37,10 @@ use super::{
     attempt::Limit,
     router::{CommandResult, Router, Stage},
 };
-use crate::{replica::MAX_LOG_BYTES, task_resources::MAX_ATOMIC_SCRIPT_TIME};
+use crate::{
+    replica::MAX_LOG_BYTES,
+    task_resources::{MAX_ATOMIC_SCRIPT_TIME, slow_tasks::MAX_WAIT},
+};
 
 /// Approximate number of copies of a value in memory: as read, unpacked, combined, and as written.
 pub(super) const COPIES: usize = 4;
@@ -56,6 +60,7 @@ const TURN_BYTES: usize = MAX_LOG_BYTES / 2;
 /// The TTL of the turn, and the longest wait for it.
 const MAX_TURN: Duration = Duration::from_secs(10);
 const TURN_POLL: Duration = Duration::from_millis(10);
+const PUT_BACK_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn execute(
     router: &mut Router,
@@ -228,11 +233,13 @@ impl Steps<'_> {
 
     async fn move_member(&mut self) -> CommandResult {
         let [_, source, target, member] = *self.args else { return Err(unexpected_reply()) };
-        let Some(expiry) = self.check_move(b"scard", source, target).await? else { return Ok(Reply::Integer(0)) };
-        self.commit_last(source)?;
-        let removed = self.call(&[b"srem", source, member]).await?;
+        let Some(expiry) = self.begin_move(b"scard", source, target).await? else { return Ok(Reply::Integer(0)) };
+        let copy = self.router.claim(Stage::Refusable, member.len()).await?;
+        let member = Bytes::copy_from_slice(member);
+        drop(copy);
+        let removed = self.call_with(self.database, &[b"srem", source], &member, &[]).await?;
         if removed == Reply::Integer(1) {
-            self.add_or_put_back(&[b"sadd", target, member], &[b"sadd", source, member], expiry).await?;
+            self.add_or_put_back([b"sadd", target], [b"sadd", source], &member, expiry).await?;
         }
         Ok(removed)
     }
@@ -245,11 +252,10 @@ impl Steps<'_> {
         let adds_left = ends.last().is_none_or(|end| end.eq_ignore_ascii_case(b"left"));
         let (pop, put_back) = if takes_left { (b"lpop", b"lpush") } else { (b"rpop", b"rpush") };
         let push = if adds_left { b"lpush" } else { b"rpush" };
-        let Some(expiry) = self.check_move(b"llen", source, target).await? else { return Ok(Reply::Nil) };
-        self.commit_last(source)?;
+        let Some(expiry) = self.begin_move(b"llen", source, target).await? else { return Ok(Reply::Nil) };
         let popped = self.call(&[pop, source]).await?;
         if let Reply::Bulk(item) = &popped {
-            self.add_or_put_back(&[push, target, item], &[put_back, source, item], expiry).await?;
+            self.add_or_put_back([push, target], [put_back, source], item, expiry).await?;
         }
         Ok(popped)
     }
@@ -274,9 +280,14 @@ impl Steps<'_> {
         Ok(())
     }
 
-    /// Returns the `PEXPIRETIME` of `source`, or `None` if it has no elements. If it has, fails if `target` is of
-    /// another type. `length` is the command that counts elements, such as `LLEN`.
-    async fn check_move(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<Option<i64>, Reply> {
+    /// Prepares to move an element. Returns the `PEXPIRETIME` of `source`, or `None` if it has no elements. If it has,
+    /// fails if `target` is of another type. `length` is the command that counts elements, such as `LLEN`.
+    async fn begin_move(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<Option<i64>, Reply> {
+        self.commit_last(source)?;
+        // Without isolation, the element may be a long one.
+        if self.router.attempt.is_none() {
+            self.reserve_for(&[source], 0).await?;
+        }
         let reads = [[length, source], [b"pexpiretime", source], [length, target]];
         let parts = reads.iter().map(|args| self.router.part(self.database, args)).collect::<Result<_, _>>()?;
         let [source, expiry, target] = self.router.scatter(parts).await.try_into().map_err(|_| unexpected_reply())?;
@@ -288,15 +299,31 @@ impl Steps<'_> {
         Ok(Some(expiry))
     }
 
-    async fn add_or_put_back(&mut self, add: &Args<'_>, put_back: &Args<'_>, expiry: i64) -> CommandResult {
+    /// Adds an element that was removed from its source. `add` and `put_back` are each a command's name and its key.
+    async fn add_or_put_back(
+        &mut self,
+        add: [&[u8]; 2],
+        put_back: [&[u8]; 2],
+        element: &Bytes,
+        expiry: i64,
+    ) -> CommandResult {
         self.router.uses_reserve |= self.router.takes_from_pinned(self.database, self.command, self.args);
-        let added = self.call(add).await;
-        if added.is_err() {
-            self.call(put_back).await?;
-            // The source has lost its TTL if the element was its last.
-            if expiry > 0 {
-                self.call(&[b"pexpireat", put_back[1], expiry.to_string().as_bytes(), b"nx"]).await?;
+        let added = self.call_with(self.database, &add, element, &[]).await;
+        if added.is_ok() {
+            return added;
+        }
+        // Without isolation, this is the element's only copy.
+        let persists = self.router.attempt.is_none() && !mutant!("refused_element_is_put_back_once");
+        let end = self.router.clock() + MAX_WAIT;
+        while let Err(error) = self.call_with(self.database, &put_back, element, &[]).await {
+            if !persists || !error.promises_no_effect() || self.router.clock().now >= end {
+                return Err(error);
             }
+            self.router.sleep_until(self.router.clock() + PUT_BACK_PAUSE).await;
+        }
+        // The source has lost its TTL if the element was its last.
+        if expiry > 0 {
+            self.call(&[b"pexpireat", put_back[1], expiry.to_string().as_bytes(), b"nx"]).await?;
         }
         added
     }
@@ -410,10 +437,20 @@ impl Steps<'_> {
     async fn restore(&mut self, database: Database, key: &[u8], dump: &Dump, replaces: bool) -> CommandResult {
         let ttl = dump.ttl.to_string();
         let replace: &Args<'_> = if replaces { &[b"replace"] } else { &[] };
-        let step_of = self.step_option();
-        let mut part =
-            self.router.part(database, &[&[b"restore", key, ttl.as_bytes(), b""], replace, &step_of].concat())?;
-        part.args[3] = dump.payload.clone();
+        let options = [replace, &self.step_option()].concat();
+        self.call_with(database, &[b"restore", key, ttl.as_bytes()], &dump.payload, &options).await
+    }
+
+    /// Executes a single-key command without copying its `value`, which stands between the other arguments.
+    async fn call_with(
+        &mut self,
+        database: Database,
+        before: &Args<'_>,
+        value: &Bytes,
+        after: &Args<'_>,
+    ) -> CommandResult {
+        let mut part = self.router.part(database, &[before, &[b""], after].concat())?;
+        part.args[before.len()] = value.clone();
         self.router.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
     }
 
@@ -441,8 +478,13 @@ impl Steps<'_> {
         /// Commands per round. Without isolation, each command is a separate request.
         const AT_ONCE: usize = 2048;
         let mut replies = Vec::with_capacity(commands.len());
-        for commands in commands.chunks(AT_ONCE) {
+        // A later command of its round could overtake a long one (rule M7, room).
+        let is_long =
+            |args: &Vec<&[u8]>| footprint(args) >= LONG_REQUEST && !mutant!("round_goes_on_after_a_long_command");
+        for commands in commands.split_inclusive(is_long).flat_map(|commands| commands.chunks(AT_ONCE)) {
+            let copies = self.router.claim(Stage::Refusable, commands.iter().map(|args| footprint(args)).sum()).await?;
             let parts = commands.iter().map(|args| self.router.part(self.database, args)).collect::<Result<_, _>>()?;
+            drop(copies);
             for reply in self.router.scatter(parts).await {
                 replies.push(reply.into_result()?);
             }

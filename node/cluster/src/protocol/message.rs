@@ -25,7 +25,7 @@ use bytes::Bytes;
 use mizuya_store::{
     commands::request::{AttemptId, Request},
     compression::{Dictionaries, Dictionary, DictionaryId, RuleId},
-    entries::{BucketUsage, MIN_ADOPTED_VALUE, Op, Piece, RangeDigest, Record, statistics::miniatures},
+    entries::{BucketUsage, Op, Piece, RangeDigest, Record, statistics::miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
@@ -47,9 +47,6 @@ use crate::{
         saved_state::SavedState,
     },
 };
-
-/// A request of this size is the only unanswered one of its connection, or the last (rule M7, room).
-pub const LONG_REQUEST: usize = MIN_ADOPTED_VALUE;
 
 /// A node's identity and settings. It is the first message on every stream, and is repeated until the node is a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -454,10 +451,11 @@ impl Message {
         }
     }
 
-    /// Returns the id and the footprint of a [long](LONG_REQUEST) forward, which its receiver may skip unread.
+    /// Returns the id and the footprint of a [long](Request::is_long) forward, which its receiver may skip unread.
     pub fn long_forward(&self) -> Option<(u64, usize)> {
         let Self::Forward(Forward { id, body, .. }) = self else { return None };
-        Some((*id, body.footprint())).filter(|(_, bytes)| *bytes >= LONG_REQUEST)
+        mutant!("long_source_makes_a_request_long", body.is_long(), body.footprint() >= 4 << 20)
+            .then(|| (*id, body.footprint()))
     }
 
     /// Returns the message's approximate size in a frame, in bytes. Keys and values are counted, topologies are

@@ -13,7 +13,7 @@ use crate::{
     membership::member::{MemberName, MemberState},
     protocol::{
         forward_batch::{ForwardBatch, ReplyBatch},
-        message::{Forward, Forwarded, LONG_REQUEST, Message},
+        message::{Forward, Forwarded, Message},
         origin::{Origin, WHOLE_REPLY},
     },
     replica::errors::not_begun,
@@ -56,7 +56,7 @@ impl Requests {
         }
         // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
         let epoch = if request.keeps_order() { epoch } else { 0 };
-        let is_too_long = cx.shared.partitions.room.is_full() && request.body.footprint() >= LONG_REQUEST;
+        let is_too_long = cx.shared.partitions.room.is_full() && request.body.is_long();
         self.serve_in_order(Envelope { epoch, ..request }, cx);
         if is_too_long && !mutant!("long_forward_waits_without_room") {
             self.drop_long(partition, from, id, cx);

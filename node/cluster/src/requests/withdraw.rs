@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mizuya_store::{clock::Millis, entries::MIN_SHARED_VALUE, partition::Partition};
+use mizuya_store::{clock::Millis, commands::request::LONG_REQUEST, entries::MIN_SHARED_VALUE, partition::Partition};
 
 use super::{Envelope, LATE_AFTER, Requests, queue::Lanes};
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     call::CallContext,
     membership::member::MemberName,
     protocol::{
-        message::{Forwarded, LONG_REQUEST, Message},
+        message::{Forwarded, Message},
         origin::Origin,
     },
     replica::errors::{given_up, growing_too_fast, not_begun},

@@ -117,6 +117,27 @@ mod as_root {
 
     #[test]
     #[ignore = "needs root"]
+    fn full_nodes_survive_moves_of_long_items_and_lose_none() {
+        let pods = Pods::three_full();
+        let item = vec![b'x'; 15 << 20];
+        let keys = |number: usize| [format!("source:left:{number}"), format!("source:right:{number}")];
+        let mut client = pods.network.client(1);
+        for [left, _] in (0..6).map(keys) {
+            let mut push = || matches!(client.call(&[b"RPUSH", left.as_bytes(), &item]), Answer::Line(":1"));
+            assert!((0..5).any(|_| push()), "the item was refused five times");
+        }
+        crowd(&pods, 6, |number, mut client| {
+            let [left, right] = keys(number);
+            for [from, to] in [[&left, &right], [&right, &left]].repeat(3) {
+                client.call(&[b"RPOPLPUSH", from.as_bytes(), to.as_bytes()]);
+            }
+            client.expect(&[(&format!("EXISTS {left} {right}"), ":1")]);
+        });
+        pods.assert_alive();
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn a_full_primary_survives_the_longest_values_from_many_pods_at_once() {
         const PODS: u8 = 8;
         let pods = Pods::start(PODS);

@@ -12,6 +12,8 @@ use crate::{resp::Reply, version::PartitionEpoch};
 
 /// Maximum keys in one part of a request. A part runs without interruption, so other clients wait for it.
 pub const MAX_KEYS_AT_ONCE: usize = 1024;
+/// A request of this size is the only unanswered one of its connection, or the last (rule M7, room).
+pub const LONG_REQUEST: usize = crate::entries::MIN_ADOPTED_VALUE;
 
 /// A request for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -337,6 +339,17 @@ impl Request {
             Self::Script(script) => self.size() + overhead_of_args(script.keys.len() + script.args.len()),
             _ => self.size(),
         }
+    }
+
+    /// Whether it has [`LONG_REQUEST`] bytes without the sources of its scripts, which its client may not have sent.
+    pub fn is_long(&self) -> bool {
+        let source = |step: &Step| if let Step::Script(_, script) = step { script.source.len() } else { 0 };
+        let sources = match self {
+            Self::Script(script) => script.source.len(),
+            Self::Transaction(transaction) => transaction.steps.iter().map(source).sum(),
+            _ => 0,
+        };
+        self.footprint() - sources >= LONG_REQUEST
     }
 
     /// Bytes of its [words](Self::words).

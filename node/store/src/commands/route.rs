@@ -15,10 +15,9 @@ use super::{
     merge::{ReplyMerge, ResponsePolicy},
     olric,
     redis::{pubsub, scan::ClusterScan},
-    request::{MAX_KEYS_AT_ONCE, footprint, size_of_args},
+    request::{LONG_REQUEST, MAX_KEYS_AT_ONCE, footprint, size_of_args},
 };
 use crate::{
-    entries::MIN_ADOPTED_VALUE,
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -170,7 +169,7 @@ pub fn split<'a>(
         let place = u64::from(partition(group[0], partitions)?.0) << 1 | u64::from(is_apart(group[0]));
         placed.push(place << 32 | position);
     }
-    if command.keys.step > 1 && footprint(args) >= MIN_ADOPTED_VALUE {
+    if command.keys.step > 1 && footprint(args) >= LONG_REQUEST {
         // A long part may be repeated after the next one (rule M7, room). So only the last value of a key is kept.
         let last: BTreeMap<_, _> = keyed.iter().step_by(command.keys.step).zip(0_u32..).collect();
         placed.retain(|key| last[&keyed[*key as u32 as usize * command.keys.step]] == *key as u32);

@@ -18,7 +18,7 @@ use crate::{
     call::CallContext,
     effects::LongReply,
     membership::member::{MemberName, MemberState},
-    protocol::{message::LONG_REQUEST, origin::Origin},
+    protocol::origin::Origin,
     replica::errors::{growing_too_fast, not_begun, outcome_unknown, stream_broke},
     requests::{Envelope, quorum_error},
 };
@@ -93,7 +93,7 @@ impl Forwarder<'_> {
         let OpenForward { request, is_forgotten, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
         // Its primary may keep returning a long request for lack of memory.
-        if is_forgotten || cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.footprint() >= LONG_REQUEST {
+        if is_forgotten || cx.now() >= request.arrived + FORWARD_TIMEOUT && request.body.is_long() {
             cx.reply(request.origin, growing_too_fast());
             return partition;
         }

@@ -25,7 +25,6 @@ use crate::{
     membership::member::MemberName,
     protocol::{
         forward_batch::BatchedCommand,
-        message::LONG_REQUEST,
         origin::{Origin, RequestId, RequestOptions, WHOLE_REPLY},
     },
     requests::{
@@ -286,11 +285,11 @@ impl Forwards {
         single.map(|(id, open)| (*id, &open.via, open.request.arrived)).chain(batched)
     }
 
-    /// Frees the arguments of the [long](LONG_REQUEST) writes. A replica may need that memory to receive their changes,
+    /// Frees the arguments of the [long](Request::is_long) writes. A replica may need that memory to receive their changes,
     /// without which they are never answered.
     pub(crate) fn forget_long_writes(&mut self) {
         for OpenForward { request, is_forgotten, .. } in self.open.values_mut() {
-            if request.command.is_some() && request.is_plain_write() && request.body.size() >= LONG_REQUEST {
+            if request.command.is_some() && request.is_plain_write() && request.body.is_long() {
                 (request.body, *is_forgotten) = (Request::Command(Vec::new()), true);
             }
         }

@@ -129,7 +129,7 @@ fn take<'a>(
     check_elements_at_once(count)?;
     let places = if end == ListEnd::Left { 0..count } else { length - count..length };
     check_range_at_once(elements, places.clone())?;
-    let mut items: Vec<Bytes> = elements.range(places.clone()).map(|item| Bytes::copy_from_slice(item.data)).collect();
+    let mut items: Vec<Bytes> = elements.range(places.clone()).map(|item| elements.value_of(&item)).collect();
     if end == ListEnd::Right {
         items.reverse();
     }
@@ -391,7 +391,7 @@ fn rotate(call: &mut CommandCall<'_, '_>, from: ListEnd, to: ListEnd) -> Command
     };
     let at = if from == ListEnd::Left { 0 } else { elements.len() - 1 };
     let Some(old) = elements.range(at..at + 1).next() else { return Ok(Reply::Nil) };
-    let moved = Bytes::copy_from_slice(old.data);
+    let moved = elements.value_of(&old);
     if from != to && elements.len() > 1 {
         let place = to.next_place(Some(elements));
         let mut edits = removals([old]);
