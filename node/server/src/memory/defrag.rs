@@ -14,7 +14,7 @@ const TIME_SLICE: Duration = Duration::from_millis(2);
 const WASTE_SHARE: u64 = 32;
 const MIN_WASTE: u64 = 1 << 20;
 /// After a round that found too little waste, the next round waits this multiple of the round's working time, and at
-/// least [`MIN_PAUSE`]. So futile scans cost at most 2 % of a core.
+/// least [`MIN_PAUSE`]. So futile scans cost at most 2 % of a core, unless the process is short of memory and grows.
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
@@ -54,7 +54,9 @@ impl Defrag {
         // New waste shows as fewer entries, or as more memory for the same ones. Clients' buffers come and go.
         let change = resident.saturating_sub(self.scanned_at[0]) + entries.abs_diff(self.scanned_at[1]);
         let may_find_more = change >= min_waste(entries) / 2 || headroom.is_short(resident);
-        let is_due = self.round.is_none() && Instant::now() >= self.paused_until;
+        // Long commands may be waiting for the pages.
+        let is_urgent = change >= min_waste(entries) && headroom.is_short(resident);
+        let is_due = self.round.is_none() && (is_urgent || Instant::now() >= self.paused_until);
         if is_due && may_find_more && headroom.may_be_fragmented(resident, entries) {
             self.round = Some(Round::default());
             self.scanned_at = [resident, entries];
