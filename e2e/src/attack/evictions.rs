@@ -25,6 +25,13 @@ impl Evictions {
     }
 }
 
+/// Records connections that stay open, and therefore displace entries. Each takes 2 KiB of a pod's process, and 4 KiB
+/// of the kernel.
+pub(super) fn record_connections(target: &Target, count: usize) {
+    // A stored byte stands for two copies, each of which may evict twice its size.
+    target.stored_bytes.fetch_max(count * (6 << 10) / 4, Ordering::Relaxed);
+}
+
 /// Returns the percentage of the keys that the stored keys of the last attack may have displaced.
 pub(super) fn take_displaced(target: &Target) -> f64 {
     // Three pods with two copies hold half as much again as one. Each copy of a large value may evict for itself.

@@ -4,7 +4,7 @@ use super::bursts::{self, Work};
 use super::client::{RawClient, bulk, command};
 use super::collections::{self, Collection, ScriptKeys};
 use super::keys::{delete, store};
-use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, pubsub, repeat, require_served_unless_shed};
+use super::{BALLAST, HOLD_TIME, MIB, NAME, Target, evictions, pubsub, repeat, require_served_unless_shed};
 use crate::load::connection::{Connection, Reply};
 use anyhow::{Result, bail, ensure};
 use futures::future::{LocalBoxFuture, join_all, try_join_all};
@@ -736,6 +736,7 @@ async fn large_key(target: &Target) -> Result<()> {
 
 async fn idle_connections(target: &Target) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 10_000).await?;
+    evictions::record_connections(target, clients.len());
     try_join_all(clients.iter_mut().map(|client| client.expect(b"PING\r\n", "+PONG\r\n"))).await?;
     sleep(HOLD_TIME).await;
     try_join_all(clients.iter_mut().map(|client| client.expect(b"PING\r\n", "+PONG\r\n"))).await.map(drop)

@@ -57,7 +57,9 @@ pub(super) async fn unread_messages(target: &Target) -> Result<()> {
 }
 
 pub(super) async fn many_subscribers(target: &Target) -> Result<()> {
-    flood(target, &mut subscribe(target, 10_000).await?, 100, 10).await.map(drop)
+    let mut subscribers = subscribe(target, 10_000).await?;
+    super::evictions::record_connections(target, subscribers.len());
+    flood(target, &mut subscribers, 100, 10).await.map(drop)
 }
 
 pub(super) async fn fast_publishers(target: &Target) -> Result<()> {
