@@ -96,6 +96,11 @@ impl Reservation {
         fits || self.overdraft.is_some()
     }
 
+    /// Whether its holder may use this amount in total.
+    pub fn covers(&self, amount: usize) -> bool {
+        self.amount >= amount || self.overdraft.is_some()
+    }
+
     /// Begins to overdraw the pool. Returns false if another holder does.
     pub fn try_overdraw(&mut self) -> bool {
         let acquire = || self.pool.0.overdraft.try_lock_arc().map(|guard| Overdraft { _guard: guard });

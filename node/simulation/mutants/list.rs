@@ -517,6 +517,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::overload::no_step_of_a_command_without_isolation_overtakes_a_long_one",
     ),
     mutant(
+        "task_allocates_its_heap_unreserved",
+        "scenarios::transactions::a_script_on_the_node_of_its_client_reserves_a_large_heap_before_it_allocates",
+    ),
+    mutant(
         "long_forward_keeps_its_copy",
         "scenarios::overload::a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused",
     ),

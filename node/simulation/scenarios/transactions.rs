@@ -286,6 +286,24 @@ fn a_script_that_outgrows_the_room_is_undone_and_waits_while_small_scripts_run()
     assert_eq!(cluster.read_bytes(hungry), &b":2\r\n"[..]);
 }
 
+/// Rule M7, room.
+#[test]
+fn a_script_on_the_node_of_its_client_reserves_a_large_heap_before_it_allocates() {
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 746);
+    let room = cluster.nodes.node(0).unwrap().memory().room().clone();
+    room.set(Allowance { ceiling: usize::MAX, ..Allowance::NONE });
+    let [hungry, small] = [1_200_000, 10].map(|bytes| {
+        let socket = cluster.open_socket(0, usize::MAX);
+        cluster.send_bytes(socket, format!("EVAL \"return #string.rep('x', {bytes})\" 0\n").as_bytes());
+        cluster.run_for(300);
+        socket
+    });
+    assert_eq!([hungry, small].map(|socket| cluster.read_bytes(socket)), [&b""[..], b":10\r\n"]);
+    room.set(Allowance { new_work: 0, begun_work: 1 << 20, ..Allowance::UNLIMITED });
+    cluster.run_for(300);
+    assert_eq!(cluster.read_bytes(hungry), &b":1200000\r\n"[..]);
+}
+
 /// Rule M5, memory of tasks. Each command may copy more than the pool of 1 MiB, although its keys are missing.
 #[test]
 fn scripts_and_transactions_that_read_many_keys_take_turns() {

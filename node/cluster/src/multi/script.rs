@@ -31,7 +31,7 @@ use crate::{
     task_resources::{
         MAX_ATOMIC_SCRIPT_TIME,
         known_scripts::KnownScript,
-        running_scripts::{SlowScript, interpreter_copies},
+        running_scripts::{LEAST_HEAP, SlowScript, interpreter_copies},
     },
 };
 
@@ -123,7 +123,9 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         });
     let copies = interpreter_copies(&script.source, &script.keys, &script.args);
     let mut arguments = Some(router.claim(Stage::Refusable, copies).await?);
-    let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, task_resources.max_value()), router.random())?;
+    let limits = Limits::new(max_time, task_resources.max_value());
+    let memory = first_heap(router, limits.memory);
+    let mut lua = Suspendable::new(script.clone(), Limits { memory, ..limits }, router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
     let mut pending = PendingWrites::default();
     router.uses_reserve = allows_oom(&script.source);
@@ -135,6 +137,10 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         drop(arguments.take());
         router.mailbox.lock().work += lua.work().saturating_sub(before);
         let command = match progress {
+            ScriptProgress::Ended(ran) if ran.lacked_memory && memory < limits.memory => {
+                router.fail(Failure::NeedsMemory(limits.memory));
+                return Err(ABORTED);
+            }
             ScriptProgress::Ended(ran) => {
                 if ran.result.is_err() && ran.work >= MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
                     router.exceed(Limit::Time)?;
@@ -199,6 +205,15 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         }
         check_killed(slow.as_deref())?;
     }
+}
+
+/// Returns how much a script may allocate, of `most` bytes. It reserves its heap only when it pauses, so an attempt
+/// gets a share of the room, and starts over with a reservation if that is too little (rule M7, room).
+fn first_heap(router: &Router, most: usize) -> usize {
+    if router.attempt.is_none() || router.memory.covers(most) || mutant!("task_allocates_its_heap_unreserved") {
+        return most;
+    }
+    (router.task_resources.memory.room.spare() / 4).clamp(LEAST_HEAP, most)
 }
 
 /// Waits until the node may run one more script.

@@ -26,7 +26,7 @@ const WITHOUT_OVERTIME: Duration = Duration::from_secs(10);
 /// How long a script that has lacked memory is not tried again, unless it can have all that a script may use.
 const HUNGRY: Duration = Duration::from_millis(200);
 /// The heap that a script gets however little room there is.
-const LEAST_HEAP: usize = 1 << 20;
+pub(crate) const LEAST_HEAP: usize = 1 << 20;
 
 const KILLABLE: u8 = 0;
 const HAS_WRITTEN: u8 = 1;

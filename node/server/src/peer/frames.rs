@@ -63,8 +63,8 @@ pub(super) fn frames(socket: Socket) -> Frames {
     Framed::new(socket, FrameCodec::new(lengths))
 }
 
-/// Limits what the kernel buffers while a stream waits for memory, which would be up to 32 MiB. The kernel doubles this,
-/// but takes at most `net.core.rmem_max`. That would slow down a distant peer.
+/// Limits what the kernel buffers while a stream waits for memory, which would be up to 32 MiB. Don't use it for a
+/// distant peer: the kernel caps a fixed size at `net.core.rmem_max`, often 208 KiB, and then doubles it.
 pub(super) fn limit_receive_buffer(socket: &TcpStream) -> io::Result<()> {
     SockRef::from(socket).set_recv_buffer_size(1 << 20)
 }

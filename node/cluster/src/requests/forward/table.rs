@@ -285,8 +285,8 @@ impl Forwards {
         single.map(|(id, open)| (*id, &open.via, open.request.arrived)).chain(batched)
     }
 
-    /// Frees the arguments of the [long](Request::is_long) writes. A replica may need that memory to receive their changes,
-    /// without which they are never answered.
+    /// Frees the arguments of the [long](Request::is_long) writes. A replica may need that memory to receive their
+    /// changes, without which they are never answered.
     pub(crate) fn forget_long_writes(&mut self) {
         for OpenForward { request, is_forgotten, .. } in self.open.values_mut() {
             if request.command.is_some() && request.is_plain_write() && request.body.is_long() {
