@@ -4,7 +4,7 @@
 #   docker build --target operator --tag mizuya/operator --platform linux/arm64 .
 
 # Any Debian or Ubuntu image with a C compiler, rustup, and at least the `rust-version` of Cargo.toml.
-ARG BUILDER=rust:1.95-slim-bookworm
+ARG BUILDER=rust:1.100-slim-bookworm
 
 # Cross-compiles, because the compiler is many times slower under emulation.
 FROM --platform=$BUILDPLATFORM $BUILDER AS builder

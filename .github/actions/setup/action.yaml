@@ -17,7 +17,7 @@ runs:
       run: rustup default "$(.ci/rust)"
     - uses: actions/setup-go@v6
       with:
-        go-version: "1.26"
+        go-version: "1.27"
         # The action forbids Go to download a toolchain, and the runner's patch version may be older than a go.mod asks.
         check-latest: true
         cache: false

@@ -204,7 +204,9 @@ async fn create_target(cache: &Cache, memory: &str) -> Result<TlsConnector> {
         .await?;
     let mut trusted = RootCertStore::empty();
     trusted.add(CertificateDer::from_pem_slice(authority.pem().as_bytes())?)?;
-    let mut config = ClientConfig::builder().with_root_certificates(trusted).with_no_client_auth();
+    let builder =
+        ClientConfig::builder_with_provider(mizuya_pki::tls::provider()).with_safe_default_protocol_versions()?;
+    let mut config = builder.with_root_certificates(trusted).with_no_client_auth();
     config.resumption = Resumption::disabled();
     Ok(TlsConnector::from(Arc::new(config)))
 }

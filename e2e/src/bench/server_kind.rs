@@ -70,7 +70,7 @@ impl ServerKind {
     pub(super) fn title(self) -> String {
         let flag = if self == Self::HaProxy { "-v" } else { "--version" };
         let output = self.program().and_then(|program| Command::new(program).arg(flag).output().ok());
-        let printed = output.map(|output| [output.stdout, output.stderr].concat()).unwrap_or_default();
+        let printed = output.map_or_default(|output| [output.stdout, output.stderr].concat());
         match minor_version(&String::from_utf8_lossy(&printed)) {
             Some(version) => format!("{self} {version}"),
             None => self.to_string(),

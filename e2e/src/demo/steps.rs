@@ -33,13 +33,15 @@ pub async fn show(earlier_steps: usize) -> Result<()> {
     let cache = Cache::named(&kubernetes, NAMESPACE, NAME);
     let mut steps = Steps::after(earlier_steps, 6);
     let install = "install the operator: kubectl apply --server-side -f manifests/install.yaml";
-    steps.run(install, CHECK_OPERATOR, install_operator(&kubernetes)).await?;
-    steps.run(&format!("create a cache: kubectl apply -f {SAMPLE}"), CHECK_CACHE, create(&cache)).await?;
+    steps.run(install, CHECK_OPERATOR, Box::pin(install_operator(&kubernetes))).await?;
+    steps.run(&format!("create a cache: kubectl apply -f {SAMPLE}"), CHECK_CACHE, Box::pin(create(&cache))).await?;
     let write = format!("write {KEYS} keys through the Service, and read one of them through every pod");
     steps.run(&write, CHECK_CACHE, write_keys(&cache)).await?;
-    steps.run("scale from 3 to 2 while clients write, delete and read", REPORT_BUG, scale_down(&cache)).await?;
+    steps
+        .run("scale from 3 to 2 while clients write, delete and read", REPORT_BUG, Box::pin(scale_down(&cache)))
+        .await?;
     steps.run(&format!("check the {KEYS} keys again"), REPORT_BUG, check_keys(&cache)).await?;
-    steps.run("scale back to 3", CHECK_CACHE, scale_up(&cache)).await?;
+    steps.run("scale back to 3", CHECK_CACHE, Box::pin(scale_up(&cache))).await?;
     print_next_steps(&kubernetes)
 }
 

@@ -31,7 +31,7 @@ fn installs_for_two_namespaces_work_side_by_side() {
             kubernetes.kubectl_with_input(&["apply", "--server-side", "-f", "-"], &manifests).await?;
             tokio::try_join!(scale_down(kubernetes, &namespaces[0]), scale_down(kubernetes, &namespaces[1]))
         };
-        let result = result.await;
+        let result = Box::pin(result).await;
         let delete = ["delete", "--ignore-not-found", "--wait=false", "-f", "-"];
         let deleted = kubernetes.kubectl_with_input(&delete, &manifests).await;
         operator::install(kubernetes).await?;

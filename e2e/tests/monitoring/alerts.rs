@@ -34,7 +34,7 @@ where
     F: Future<Output = Result<()>> + Send,
 {
     AbortOnDropHandle::new(tokio::spawn(async move {
-        for count in 0.. {
+        for count in 0..u64::MAX {
             drop(step(count).await);
             sleep(pause).await;
         }

@@ -164,7 +164,7 @@ fn roll_to_another_image_causes_no_client_errors() {
     scenario("roll-image", LIMIT, async |scenario| {
         let cache = rolled(scenario, async |cache| cache.patch(&json!({ "image": OTHER_IMAGE })).await).await?;
         let sets: Api<StatefulSet> = cache.api();
-        let template = sets.get(&cache.name).await?.spec.map(|spec| spec.template).unwrap_or_default();
+        let template = sets.get(&cache.name).await?.spec.map_or_default(|spec| spec.template);
         let images: Vec<_> = template.spec.into_iter().flat_map(|spec| spec.containers).map(|one| one.image).collect();
         ensure!(images == [Some(OTHER_IMAGE.to_owned())], "the StatefulSet runs {images:?}");
         let shown = cache.object().await?.data.pointer("/status/image").cloned();
@@ -236,7 +236,7 @@ fn roll_is_finished_although_a_policy_changes_the_image() {
         cache.wait_for_replacement(&pod, &before, LIMIT).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let sets: Api<StatefulSet> = cache.api();
-        let template = sets.get(&cache.name).await?.spec.map(|spec| spec.template).unwrap_or_default();
+        let template = sets.get(&cache.name).await?.spec.map_or_default(|spec| spec.template);
         let image = template.spec.and_then(|spec| spec.containers.into_iter().next()?.image);
         ensure!(image.as_deref() == Some(OTHER_IMAGE), "the policy did not apply: {image:?}");
         let writes = audit.writes()?.into_iter().filter(|write| {

@@ -25,7 +25,7 @@ pub struct Module {
 
 impl Module {
     fn of(source: &Source) -> Self {
-        let items = syn::parse_file(&source.text).map(|file| file.items).unwrap_or_default();
+        let items = syn::parse_file(&source.text).map_or_default(|file| file.items);
         Self { file: source.path.clone(), items, test_only: false }
     }
 }

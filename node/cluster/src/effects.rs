@@ -15,7 +15,7 @@ use crate::{
 /// Work, in nanoseconds, after which the thread yields to its other clients.
 pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
 
-type Peers = SmallVec<[MemberName; 2]>;
+type Peers = SmallVec<MemberName, 2>;
 
 #[derive(Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent requests to the server")]

@@ -125,6 +125,7 @@ impl Connection {
     /// Validates the addresses without connecting. [`Connection::stay_connected`] connects.
     pub(crate) fn new(settings: &Settings) -> RedisResult<Self> {
         // `redis` uses the process's default provider. This fails if the program has installed one, which is fine.
+        #[expect(deprecated, reason = "the post-quantum provider, aws-lc, is excluded in deny.toml")]
         let _ = ring::default_provider().install_default();
         let tcp = TcpSettings::default().set_nodelay(true);
         #[cfg(target_os = "linux")]

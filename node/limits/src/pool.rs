@@ -89,7 +89,7 @@ impl Reservation {
     pub fn try_grow(&mut self, amount: usize, limit: usize) -> bool {
         let Some(more @ 1..) = amount.checked_sub(self.amount) else { return true };
         let grown = |reserved: usize| reserved.checked_add(more).filter(|sum| *sum <= limit);
-        let fits = self.pool.0.reserved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
+        let fits = self.pool.0.reserved.try_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
         if fits {
             self.amount = amount;
         }

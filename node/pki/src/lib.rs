@@ -79,6 +79,6 @@ fn text(content: &[u8]) -> String {
 
 /// Hashes these files, so that two holders can compare them without revealing them.
 pub fn fingerprint(files: &Files, names: &[&str]) -> Vec<u8> {
-    let digests = names.iter().map(|name| Sha256::digest(files.get(*name).map(Vec::as_slice).unwrap_or_default()));
+    let digests = names.iter().map(|name| Sha256::digest(files.get(*name).map_or_default(Vec::as_slice)));
     digests.fold(Sha256::new(), Digest::chain_update).finalize().to_vec()
 }

@@ -65,8 +65,14 @@ pub fn unverified_client() -> Result<ClientConfig, Error> {
 }
 
 /// Returns the crypto provider that all configurations use.
+#[expect(deprecated, reason = "the post-quantum provider, aws-lc, is excluded in deny.toml")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
+}
+
+/// Makes [`provider`] the default of the process, which the client of Kubernetes uses, unless there is one.
+pub fn install_provider() {
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
 }
 
 fn client_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {

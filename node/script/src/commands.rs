@@ -124,8 +124,8 @@ impl StackArguments {
     }
 
     /// Appends the text of each argument to `args`. Returns false if an argument is neither a string nor a number.
-    fn read<'a>(&'a self, digits: &'a mut Digits, args: &mut SmallVec<[&'a [u8]; 8]>) -> bool {
-        let mut numbers = SmallVec::<[_; 8]>::new();
+    fn read<'a>(&'a self, digits: &'a mut Digits, args: &mut SmallVec<&'a [u8], 8>) -> bool {
+        let mut numbers = SmallVec::<_, 8>::new();
         for position in self.positions.clone() {
             // SAFETY: the position holds an argument. `lua_tolstring` gets only strings, so it converts nothing. The
             // stack keeps a string from being collected, and Lua never moves or changes it.

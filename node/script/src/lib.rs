@@ -247,7 +247,7 @@ impl Interpreter {
         let (script, error): (Option<Function>, Option<mlua::LuaString>) =
             self.watch.in_script(&self.lua, || self.prepare.call((source, marked, sha(text))))?;
         let Some(script) = script else {
-            let error = error.map(|error| error.to_string_lossy()).unwrap_or_default();
+            let error = error.map_or_default(|error| error.to_string_lossy());
             return Ok(Err(Reply::error(format!("ERR Error compiling script (new function): {}", first_line(&error)))));
         };
         self.compiled_bytes += text.len();

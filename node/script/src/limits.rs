@@ -256,5 +256,5 @@ fn ended() -> mlua::Error {
 
 /// Returns this thread's CPU time.
 fn cpu_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or_default(Duration::from)
 }

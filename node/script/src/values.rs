@@ -151,16 +151,16 @@ fn field(lua: &Lua, name: &LuaString, value: impl IntoLua) -> mlua::Result<Value
 }
 
 /// The concatenated texts of numbers.
-pub(crate) type Digits = SmallVec<[u8; 64]>;
+pub(crate) type Digits = SmallVec<u8, 64>;
 
 /// Appends a number as Redis 8 formats a command argument: the shortest text that round-trips, with an exponent only
 /// for very large or very small magnitudes.
 pub(crate) fn write_number(number: f64, out: &mut Digits) {
     #[expect(clippy::float_cmp, reason = "only a whole number stays exactly the same")]
     if number.abs() <= 2_f64.powi(62) && (number as i64) as f64 == number {
-        out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
+        out.extend(itoa::Buffer::new().format(number as i64).as_bytes());
     } else {
-        out.extend_from_slice(double(number).as_bytes());
+        out.extend(double(number).as_bytes());
     }
 }
 

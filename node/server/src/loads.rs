@@ -99,7 +99,7 @@ impl Loads {
             open_connections: statistics.open_connections as u32,
             max_connections: statistics.max_connections as u32,
             queries: statistics.queries,
-            failure: statistics.failures.into_iter().next().map(|failure| failure.message).unwrap_or_default(),
+            failure: statistics.failures.into_iter().next().map_or_default(|failure| failure.message),
             is_too_old: !self.too_old().is_empty(),
         })
     }

@@ -59,7 +59,7 @@ pub enum LateReply {
 }
 
 /// Replies for one connection that became ready together.
-pub type LateReplies = SmallVec<[(RequestId, LateReply); 1]>;
+pub type LateReplies = SmallVec<(RequestId, LateReply), 1>;
 
 /// A node with its host.
 pub struct Backend {

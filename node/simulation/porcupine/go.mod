@@ -1,5 +1,5 @@
 module mizuya.dev/node/simulation/porcupine
 
-go 1.24.0
+go 1.27.0
 
 require github.com/anishathalye/porcupine v1.3.1

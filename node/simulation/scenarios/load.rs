@@ -89,8 +89,8 @@ fn a_copy_that_is_built_slowly_delays_no_write() {
     let value = "x".repeat(1 << 20);
     let set = words(&["SET", &key, &value]);
     time_of(&mut cluster, 0, &set, &Reply::OK);
-    for from in 0..NEW {
-        cluster.world.network.bytes_per_ms[from][NEW] = 1 << 10;
+    for from in &mut cluster.world.network.bytes_per_ms[..NEW] {
+        from[NEW] = 1 << 10;
     }
     cluster.faults.expect(NEW);
     cluster.start(NEW);

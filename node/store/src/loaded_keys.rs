@@ -80,7 +80,7 @@ impl LoadedKeys {
         let Some(loads) = loads else { return Self::NONE };
         let template = |Rows { key, table, .. }: &Rows| {
             let known = former.templates.iter().find(|known| known.key == *key && known.table == *table);
-            let stream = known.map(|known| known.stream.clone()).unwrap_or_default();
+            let stream = known.map_or_default(|known| known.stream.clone());
             Template { key: key.clone(), table: table.clone(), max_age: loads.max_age, stream }
         };
         Self { templates: loads.rows.iter().map(template).collect() }

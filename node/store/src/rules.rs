@@ -234,7 +234,7 @@ impl Rules {
     /// Returns the delay that a drill adds to reads of a key. Zero if there is none.
     pub fn read_delay(&self, map: &[u8], key: &[u8]) -> Duration {
         let drill = self.find(map, key).1.and_then(|rule| rule.drill).filter(|drill| concerns(drill, key));
-        drill.map(|drill| drill.delay).unwrap_or_default()
+        drill.map_or_default(|drill| drill.delay)
     }
 
     /// Whether a key's rule has `eviction: never`.
@@ -309,7 +309,7 @@ impl Rules {
 
     /// Returns the fill window: the time after a key's deletion in which written values are short-lived.
     pub fn fill_window(&self, map: &[u8], key: &[u8]) -> Duration {
-        self.find(map, key).1.map(|rule| rule.fill_window).unwrap_or_default()
+        self.find(map, key).1.map_or_default(|rule| rule.fill_window)
     }
 
     /// Returns the duration of a key's fill lease if the reader doesn't specify one.

@@ -8,7 +8,7 @@ pub const BUCKETS: usize = 25;
 impl Histogram {
     /// Adds a value that stands for `weight` observations.
     pub fn record(&mut self, value: u64, weight: u64) {
-        let bucket = ((u64::BITS - value.saturating_sub(1).leading_zeros()) as usize).min(BUCKETS - 1);
+        let bucket = (value.saturating_sub(1).bit_width() as usize).min(BUCKETS - 1);
         if self.counts.len() <= bucket {
             self.counts.resize(bucket + 1, 0);
         }

@@ -68,7 +68,7 @@ pub(crate) async fn complete(command: Command, typed: &[String]) -> Result<()> {
 
 async fn look_up(candidates: Candidates, command: Command, typed: &[String]) -> Result<Vec<String>> {
     let flags = || -> Result<KubectlFlags> {
-        let complete_words = typed.split_last().map(|(_, before)| before).unwrap_or_default();
+        let complete_words = typed.split_last().map_or_default(|(_, before)| before);
         let words = [PROGRAM].into_iter().chain(complete_words.iter().map(String::as_str));
         Ok(KubectlFlags::from_arg_matches(&command.ignore_errors(true).try_get_matches_from(words)?)?)
     };

@@ -39,8 +39,7 @@ use std::process::ExitCode;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // This fails only if a crypto provider is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    mizuya_pki::tls::install_provider();
     Box::pin(command_line::run()).await.unwrap_or_else(|error| {
         eprintln!("error: {}", output::error_line(&error));
         ExitCode::FAILURE

@@ -188,7 +188,7 @@ impl Status {
             "{}: {}{}\n",
             Tone::Heading.paint(&format!("{}/{}", self.namespace, self.name)),
             tone.paint(self.state.as_deref().unwrap_or("no status")),
-            self.ready.as_ref().map(|ready| format!(", {ready} pods ready")).unwrap_or_default()
+            self.ready.as_ref().map_or_default(|ready| format!(", {ready} pods ready"))
         );
         let urgent = self.findings.iter().filter(|finding| finding.severity != Severity::Note);
         let mut findings: Vec<String> = urgent.take(MAX_SHOWN_FINDINGS).map(Finding::text).collect();

@@ -1,6 +1,6 @@
 module mizuya.dev/e2e/kubernetes/coredns
 
-go 1.25.0
+go 1.27.0
 
 require github.com/coredns/coredns v1.14.7
 

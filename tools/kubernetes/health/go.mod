@@ -1,6 +1,6 @@
 module mizuya.dev/e2e/kubernetes/health
 
-go 1.24.0
+go 1.27.0
 
 require (
 	github.com/yuin/gopher-lua v1.1.2

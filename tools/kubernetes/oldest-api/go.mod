@@ -1,6 +1,6 @@
 module mizuya.dev/e2e/kubernetes/oldest-api
 
-go 1.24.0
+go 1.27.0
 
 require (
 	k8s.io/apiextensions-apiserver v0.30.0

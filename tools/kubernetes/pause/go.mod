@@ -1,3 +1,3 @@
 module mizuya.dev/e2e/kubernetes/pause
 
-go 1.24.0
+go 1.27.0

@@ -144,7 +144,7 @@ impl Cache {
         let what = format!("{}: {what}", self.name);
         let mut progress = Value::Null;
         let found = Wait::new(&what, limit).for_object(self.clusters(), &self.name, |object| {
-            progress = object.map(|object| object.data["status"]["progress"].clone()).unwrap_or_default();
+            progress = object.map_or_default(|object| object.data["status"]["progress"].clone());
             Ok(object.and_then(&mut check))
         });
         let found = found.await;

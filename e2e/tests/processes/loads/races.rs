@@ -102,7 +102,7 @@ impl AgeCheck {
             let row = client.get(&format!("user:{id}")).await?.context("the user is missing")?;
             let version = serde_json::from_str::<Value>(&row)?["version"].as_u64().context("the row has no version")?;
             let missed = self.commits.borrow().get(version as usize - 1).copied();
-            let age = missed.map(|commit| begun.saturating_duration_since(commit)).unwrap_or_default();
+            let age = missed.map_or_default(|commit| begun.saturating_duration_since(commit));
             ensure!(age <= MAX_AGE, "{row} lacks a change that was committed {age:?} before the read");
             self.replies.set(self.replies.get() + 1);
         }

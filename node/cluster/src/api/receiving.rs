@@ -25,7 +25,7 @@ const MAX_EXPECTED_REPLIES: usize = 512;
 /// Decoded appends, and all their changes in order.
 #[derive(Default)]
 struct Group<'a> {
-    appends: SmallVec<[Append; GROUP]>,
+    appends: SmallVec<Append, GROUP>,
     changes: Vec<VersionedChange<'a>>,
 }
 

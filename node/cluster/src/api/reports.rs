@@ -99,7 +99,7 @@ impl ReportsApi<'_> {
     /// Returns each partition's owners for the admin service.
     pub fn topology(self) -> admin::TopologyReply {
         let routing = self.node.shared.view.routing();
-        routing.topology.as_ref().map(|topology| status::owners(topology)).unwrap_or_default()
+        routing.topology.as_ref().map_or_default(|topology| status::owners(topology))
     }
 
     /// Returns a problem for each configured peer with a wrong port.

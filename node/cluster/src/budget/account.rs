@@ -60,7 +60,7 @@ impl Account {
         }
         let budget = i64::try_from(self.budget()).unwrap_or(i64::MAX);
         let fits = |charged: i64| (charged.saturating_add(delta) <= budget).then_some(charged + delta);
-        let charged = self.charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits);
+        let charged = self.charged.try_update(Ordering::Relaxed, Ordering::Relaxed, fits);
         charged.map(drop).map_err(|charged| (charged.saturating_add(delta) - budget) as u64)
     }
 }

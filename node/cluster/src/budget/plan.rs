@@ -179,7 +179,7 @@ impl EvictionState {
     /// Counts evicted entries. Their `bytes` also bring the next deal closer.
     pub(crate) fn count(&self, evicted: Evicted, bytes: u64) {
         let lowered = |next: u64| Some(next.saturating_sub(bytes));
-        let _ = self.next_deal.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
+        let _ = self.next_deal.try_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
         self.evictions.fetch_add(evicted.entries as u64, Ordering::Relaxed);
         if evicted.lists > 0 {
             self.evicted_lists.fetch_add(evicted.lists as u64, Ordering::Relaxed);

@@ -236,7 +236,7 @@ impl Bootstrap<'_> {
             .iter_mut()
             .filter(|member| member.state.is_live() || !mutant!("bootstrap_forgets_absent_holders"))
         {
-            member.past = former.named(&member.name).map(Member::legacy).unwrap_or_default();
+            member.past = former.named(&member.name).map_or_default(Member::legacy);
         }
         if former.live.generation > topology.live.generation {
             topology.live = former.live;

@@ -445,7 +445,7 @@ impl Coordinator {
         let listed =
             [topology].into_iter().chain(base).filter_map(|known| known.with_generation(from.name, from.generation));
         let ids: BTreeSet<MemberId> = listed.map(|member| member.id).collect();
-        let replaced = base.as_ref().map(|base| local.liveness().replaced(base, cx)).unwrap_or_default();
+        let replaced = base.as_ref().map_or_default(|base| local.liveness().replaced(base, cx));
         for id in ids {
             self.proposer.accepted(id, ballot, handed_over.clone());
         }

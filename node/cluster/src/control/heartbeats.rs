@@ -169,7 +169,7 @@ impl Heartbeats {
 
     /// Returns the committed ballot that a member last reported, or zero if this generation has reported none.
     pub(crate) fn committed(&self, member: &Member) -> Ballot {
-        self.of(member).map(|contact| contact.committed).unwrap_or_default()
+        self.of(member).map_or_default(|contact| contact.committed)
     }
 
     /// Whether this exact generation of a member exited while in contact with this member.

@@ -490,7 +490,7 @@ impl Control {
             );
             cx.send(from.name, Message::HeartbeatAck { sent, confirms, read_lease });
         }
-        let ours = self.voter.committed().map(|topology| topology.ballot).unwrap_or_default();
+        let ours = self.voter.committed().map_or_default(|topology| topology.ballot);
         if ours > theirs {
             self.send_topology(from.name, cx);
         } else if theirs > ours {

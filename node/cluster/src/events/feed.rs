@@ -186,7 +186,7 @@ impl Feed {
 
 /// The feeds that an event goes to.
 #[derive(Clone, Default)]
-pub(crate) struct Recipients(pub(super) SmallVec<[Arc<Feed>; 2]>);
+pub(crate) struct Recipients(pub(super) SmallVec<Arc<Feed>, 2>);
 
 impl Recipients {
     /// The backlog of the slowest member.
@@ -207,7 +207,7 @@ impl Recipients {
 /// A publisher's wait for its recipients. Later events of other publishers don't prolong it.
 pub(crate) struct CatchUp {
     /// Each feed with the position that its member has to deliver.
-    targets: SmallVec<[(Arc<Feed>, u64); 2]>,
+    targets: SmallVec<(Arc<Feed>, u64), 2>,
     max_backlog: usize,
 }
 

@@ -139,7 +139,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
         let reply = if router.has_failed() { Reply::Nil } else { body.run(router).await.unwrap_or_else(|error| error) };
         let result = finish(router, reply).await;
         router.mailbox.lock().release_locks();
-        let reads = router.attempt.take().map(|mut attempt| std::mem::take(&mut attempt.reads)).unwrap_or_default();
+        let reads = router.attempt.take().map_or_default(|mut attempt| std::mem::take(&mut attempt.reads));
         let now = router.clock().now;
         retried_since = Some(now);
         let contended = match result {

@@ -169,7 +169,7 @@ impl Outboxes {
     /// Sends each reply to its own origin. Short replies for the same peer are batched into one message.
     pub(crate) fn reply_all(&self, due: Vec<ReadyReply>, effects: &mut Effects) {
         // Each outbox is locked once.
-        let mut batches: SmallVec<[(MemberName, ReplyBatchWriter); 4]> = SmallVec::new();
+        let mut batches: SmallVec<(MemberName, ReplyBatchWriter), 4> = SmallVec::new();
         let earlier = effects.replies.len();
         for (origin, reply) in due {
             if let Origin::Peer { name, id, reply_credit, .. } = &origin {

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Bytes of each group in one partition.
-pub(crate) type GroupBytes = SmallVec<[u64; 4]>;
+pub(crate) type GroupBytes = SmallVec<u64, 4>;
 
 pub(crate) struct Quotas {
     groups: Arc<Groups>,

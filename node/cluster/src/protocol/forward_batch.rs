@@ -51,7 +51,7 @@ pub struct BatchedCommand<'a> {
     /// As [`Forward::request`](super::message::Forward::request).
     pub request: u64,
     /// Begins with the command's name.
-    pub args: SmallVec<[&'a [u8]; 5]>,
+    pub args: SmallVec<&'a [u8], 5>,
 }
 
 impl<'a> BatchedCommand<'a> {

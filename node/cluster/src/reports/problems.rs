@@ -34,7 +34,7 @@ pub(crate) fn needed(topology: &Topology) -> String {
 }
 
 fn too_few_members(control: &Control, now: Millis) -> String {
-    let needed = control.voter.committed().map(|topology| needed(topology)).unwrap_or_default();
+    let needed = control.voter.committed().map_or_default(|topology| needed(topology));
     let (silent, left) = control.awaited(now);
     let silent: Vec<&str> = silent.into_iter().map(MemberName::as_str).collect();
     format!("no quorum: {needed} must be reachable, so reads and writes are refused; {}", quorum_remedy(&silent, left))

@@ -204,7 +204,7 @@ impl ClusterView<'_> {
         reply.cluster_id = format!("{:016x}", topology.cluster.0 >> 64);
         reply.epoch = topology.ballot.counter;
         reply.peer_protocol = topology.protocols().newest;
-        reply.coordinator = coordinator.map(ToString::to_string).unwrap_or_default();
+        reply.coordinator = coordinator.map_or_default(ToString::to_string);
         reply.member_quorum = topology.quorum;
         reply.settings = Some(live_settings(&topology.live));
         reply.members = topology.members.iter().map(|member| self.summary(member)).collect();

@@ -125,11 +125,11 @@ impl Requests {
 
     /// Passes short replies on to their clients.
     pub(crate) fn receive_replies(&self, replies: &ReplyBatch, cx: &mut CallContext<'_>) {
-        let mut in_order: SmallVec<[(u64, &[u8]); 64]> = replies.replies().collect();
+        let mut in_order: SmallVec<(u64, &[u8]), 64> = replies.replies().collect();
         // Writes are answered by partition. In the order of their ids, the replies for one connection are together.
         in_order.sort_unstable_by_key(|(id, _)| *id);
         // Decode the replies after the forward table is unlocked, because every thread needs that lock.
-        let mut batched: SmallVec<[Option<CommandEntry>; 64]> = SmallVec::with_capacity(in_order.len());
+        let mut batched: SmallVec<Option<CommandEntry>, 64> = SmallVec::with_capacity(in_order.len());
         self.forwarder().remove_batched(in_order.iter().map(|(id, _)| *id), cx.shared, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
         for (&(id, encoded), &batched) in in_order.iter().zip(&batched) {

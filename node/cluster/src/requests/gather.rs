@@ -30,7 +30,7 @@ const MEMBERS: usize = 4;
 
 /// The keys of a connection's reads, and the values that have arrived.
 pub struct Gather {
-    lists: SmallVec<[List; MEMBERS]>,
+    lists: SmallVec<List, MEMBERS>,
     /// For each key, the index of its list.
     order: Vec<u16>,
     has_failed: bool,
@@ -81,7 +81,7 @@ impl Gather {
         Some(self.in_order(lists.collect::<Option<_>>()?))
     }
 
-    fn in_order<'a>(&'a self, mut lists: SmallVec<[Items<'a>; MEMBERS]>) -> impl Iterator<Item = Option<&'a [u8]>> {
+    fn in_order<'a>(&'a self, mut lists: SmallVec<Items<'a>, MEMBERS>) -> impl Iterator<Item = Option<&'a [u8]>> {
         self.order.iter().map(move |list| lists[usize::from(*list)].next().flatten())
     }
 
@@ -114,13 +114,13 @@ impl Requests {
         if members == 1
             || self.near_cache.is_on()
             || keys.iter().all(|key| partition_of(key).is_some_and(is_here))
-            || self.gathers_to_skip.fetch_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_ok()
+            || self.gathers_to_skip.try_update(Ordering::Relaxed, Ordering::Relaxed, skip).is_ok()
         {
             return None;
         }
         // Twice a member's share, because growing would copy the list.
         let capacity = 2 * keys.len() * (size_of::<u32>() + keys[0].len().min(64)) / members;
-        let mut unsent = SmallVec::<[UnsentList; MEMBERS]>::new();
+        let mut unsent = SmallVec::<UnsentList, MEMBERS>::new();
         let mut order = Vec::with_capacity(keys.len());
         for key in keys {
             let partition = partition_of(key)?;

@@ -162,7 +162,7 @@ impl TaskResources {
         const MAX_AHEAD: u64 = 1_000_000;
         let now = self.host.get().map_or(clock.wall * 1000, |host| (host.read_time)());
         let next = |last: u64| if (now..now + MAX_AHEAD).contains(&last) { last + 1 } else { now };
-        let last = self.last_time.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        let last = self.last_time.try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
         last.map_or(now, next)
     }
 

@@ -43,7 +43,7 @@ impl Voter {
 
     /// Returns the ballot of the highest accepted topology, or zero if there is none.
     pub fn accepted_ballot(&self) -> Ballot {
-        self.accepted.as_ref().map(|topology| topology.ballot).unwrap_or_default()
+        self.accepted.as_ref().map_or_default(|topology| topology.ballot)
     }
 
     /// The highest topology that is known to be committed.
@@ -125,7 +125,7 @@ impl Voter {
 
     fn check_invariants(&self) {
         if !cfg!(mutants) {
-            let committed = self.committed.as_ref().map(|topology| topology.ballot).unwrap_or_default();
+            let committed = self.committed.as_ref().map_or_default(|topology| topology.ballot);
             let ballots = [committed, self.accepted_ballot(), self.promised];
             assert!(ballots.is_sorted(), "rule T1: the committed, accepted and promised ballots are {ballots:?}");
         }

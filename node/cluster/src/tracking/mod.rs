@@ -138,7 +138,7 @@ impl Tracking {
     }
 
     fn remove_listener(&mut self, connection: u64) {
-        for prefix in self.listeners.remove(&connection).map(|listener| listener.prefixes).unwrap_or_default() {
+        for prefix in self.listeners.remove(&connection).map_or_default(|listener| listener.prefixes) {
             let Some(connections) = self.broadcasts.get_mut(&prefix) else { continue };
             connections.retain(|other| *other != connection);
             if connections.is_empty() {

@@ -11,7 +11,7 @@ const KEY_OVERHEAD: usize = 256;
 const TRACKER_BYTES: usize = 16;
 
 /// Connection IDs, in ascending order. Closed connections stay until their key is removed.
-pub(super) type Trackers = SmallVec<[u64; 2]>;
+pub(super) type Trackers = SmallVec<u64, 2>;
 
 #[derive(Default)]
 pub(super) struct TrackingTable {
@@ -45,7 +45,7 @@ impl TrackingTable {
         self.reads += 1;
         self.bytes += KEY_OVERHEAD + key.len() + TRACKER_BYTES;
         self.by_age.insert(self.reads, (partition, key.clone()));
-        keys.insert(key, TrackedKey { first_read: self.reads, trackers: Trackers::from_slice(&[tracker]) });
+        keys.insert(key, TrackedKey { first_read: self.reads, trackers: Trackers::from([tracker]) });
     }
 
     /// Removes the trackers of a key that `is_wanted` selects, and returns them.

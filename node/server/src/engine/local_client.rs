@@ -115,7 +115,7 @@ impl LocalClient {
     /// Executes a command like [`LocalClient::call`], but on the given partition.
     pub(crate) async fn call_partition(&self, command: CommandId, partition: Partition, args: &[&[u8]]) -> Reply {
         let command = command.row();
-        let with_name: SmallVec<[&[u8]; 4]> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
+        let with_name: SmallVec<&[u8], 4> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
         let request = self.requests.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(request, Call { sender, long_reply: Default::default() });

@@ -46,7 +46,7 @@ impl Addresses {
             let host = host.to_owned();
             self.lookups.spawn(async move {
                 let found = tokio::net::lookup_host((host.as_str(), port)).await;
-                let addresses = found.map(|list| list.map(|address| address.ip()).collect()).unwrap_or_default();
+                let addresses = found.map_or_default(|list| list.map(|address| address.ip()).collect());
                 (host, addresses)
             });
         }

@@ -88,7 +88,7 @@ impl Values {
             slowed_reads: throttle.waits(),
             limited_reads: gate.access.limited_reads(),
             budget: engine.node().memory().budget(),
-            volume: engine.volume().map(VolumeQueue::stats).unwrap_or_default(),
+            volume: engine.volume().map_or_default(VolumeQueue::stats),
             restored_partitions: engine.node().volume().restored_partitions(),
             loads: clients.loads().loader.statistics().unwrap_or_default(),
             are_rows_too_old: !clients.loads().too_old().is_empty(),

@@ -1,20 +1,18 @@
 //! Tunes the allocator (mimalloc) to return free memory on demand, and to spend no time on that otherwise.
 
-/// The index, default and maximum of mimalloc's option `generic_collect`, which its crate does not export. A thread
-/// scans all of its pages after this many slow-path allocations.
-const GENERIC_COLLECT: (libmimalloc_sys::mi_option_t, i64, i64) = (34, 10_000, 1_000_000);
+use libmimalloc_sys::{mi_collect, mi_option_arena_purge_min_size, mi_option_generic_collect, mi_option_set_default};
 
-/// Makes mimalloc's full page scans as rare as possible: with a gigabyte of entries, one scan delays a command by
-/// several milliseconds. Memory is still returned without them. The environment variable `MIMALLOC_GENERIC_COLLECT`
-/// takes precedence. Call this first thing in the process.
+/// Sets the options that the environment doesn't set, as with `MIMALLOC_GENERIC_COLLECT`. Call this first thing in the
+/// process.
 #[allow(unsafe_code)] // as for `return_free_memory`
-pub(crate) fn scan_pages_rarely() {
-    let (option, default, rarely) = GENERIC_COLLECT;
-    // SAFETY: both calls only read and write one word of the allocator's options.
+pub(crate) fn tune() {
+    // SAFETY: both calls only write one word of the allocator's options.
     unsafe {
-        if libmimalloc_sys::mi_option_get(option) == default {
-            libmimalloc_sys::mi_option_set(option, rarely);
-        }
+        // Scan all pages as rarely as possible: with a gigabyte of entries, one scan delays a command by several
+        // milliseconds. Memory is still returned without them.
+        mi_option_set_default(mi_option_generic_collect, 1_000_000);
+        // In KiB. By default only whole huge pages are returned, and few are free after an eviction.
+        mi_option_set_default(mi_option_arena_purge_min_size, 64);
     }
 }
 
@@ -24,7 +22,7 @@ pub(crate) fn scan_pages_rarely() {
 pub(super) fn return_free_memory() {
     crate::thread_cache::release();
     // SAFETY: any thread may call this at any time; memory in use is not touched.
-    unsafe { libmimalloc_sys::mi_collect(true) };
+    unsafe { mi_collect(true) };
 }
 
 #[cfg(test)]
@@ -33,12 +31,10 @@ mod tests {
 
     #[test]
     #[allow(unsafe_code)]
-    fn the_allocator_has_the_option_under_this_number() {
-        let (option, default, rarely) = GENERIC_COLLECT;
-        let get = || unsafe { libmimalloc_sys::mi_option_get(option) };
-        assert_eq!(get(), default);
-        scan_pages_rarely();
-        assert_eq!(get(), rarely);
+    fn the_allocator_takes_the_options() {
+        tune();
+        let get = |option| unsafe { libmimalloc_sys::mi_option_get(option) };
+        assert_eq!([mi_option_generic_collect, mi_option_arena_purge_min_size].map(get), [1_000_000, 64]);
     }
 
     #[test]

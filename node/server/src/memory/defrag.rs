@@ -72,7 +72,7 @@ impl Defrag {
         }
         round.partition = 0;
         let waste = round.usage.select_sparse_pages(headroom.defrag_bytes(resident));
-        let former_waste = Some(self.former_waste).filter(|_| !headroom.is_short(resident));
+        let former_waste = (!headroom.is_short(resident)).then_some(self.former_waste);
         if is_worth_moving(waste, former_waste, entries) {
             self.former_waste = waste;
             self.scanned_at = [0; 2];

@@ -130,7 +130,7 @@ impl Admin for AdminService {
         status.resident_bytes = resident_anonymous();
         status.snapshot_unix_ms = engine.volume().map_or(0, |volume| volume.stats().last_unix_ms);
         status.hash_seed = engine.node().config().hash_seed;
-        status.secrets = security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();
+        status.secrets = security.secrets().map_or_default(|secrets| secrets.fingerprint.clone().into());
         Ok(Response::new(status))
     }
 

@@ -324,8 +324,8 @@ impl PeerStreams {
 
 /// Packs messages into frames. A long message gets its own, so that the receiver holds one at a time. Drops and logs a
 /// message that fits no frame.
-fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec<[Output; 1]> {
-    let mut frames = SmallVec::<[Output; 1]>::new();
+fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec<Output, 1> {
+    let mut frames = SmallVec::<Output, 1>::new();
     let mut filled = 0;
     let count = messages.len();
     for message in messages {

@@ -68,7 +68,7 @@ fn check_config(file: &Path) -> anyhow::Result<()> {
 }
 
 fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
-    allocator::scan_pages_rarely();
+    allocator::tune();
     // For expiry, eviction, HTTP and the admin service. Connections and heartbeats have threads of their own.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     // As early as possible: under `docker run` the node is PID 1, which loses a signal that arrives before its handler.

@@ -350,13 +350,13 @@ async fn tick_control(engine: Arc<Engine>, threads: Arc<Threads>, on_hang: OnHan
 /// Runs the timers of partitions and requests. Never returns.
 async fn tick_data(clients: ClientPort, refusals: Arc<Refusals>) {
     let engine = clients.engine();
-    for count in 0_u64.. {
+    for count in (0..TICKS_PER_USAGE_UPDATE).cycle() {
         until_next(TICK).await;
-        if count % TICKS_PER_USAGE_UPDATE == 0 {
+        if count == 0 {
             engine.node().reports().set_usage(ProcessUsage {
                 connections: clients.shared().connection_count(),
                 rejected_callers: refusals.callers(),
-                cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),
+                cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map_or_default(Duration::from),
                 oversized_values: clients.shared().oversized_values(),
             });
             clients.shared().sample_usage();

@@ -166,7 +166,7 @@ impl Security {
                 }
                 Ok(())
             });
-            let error = reloaded.err().map(|error| error.to_string()).unwrap_or_default();
+            let error = reloaded.err().map_or_default(|error| error.to_string());
             if error != reported && !error.is_empty() {
                 tracing::warn!(error, "the new files in security.dir cannot be used; keeping the previous ones");
             }

@@ -20,7 +20,7 @@ fn path(folder: &Path) -> PathBuf {
 pub(super) fn note(folder: &Path, content: Option<&[u8]>) -> io::Result<()> {
     remove_note(folder);
     // `create_new` doesn't follow a symlink, which matters because `/dev/shm` is world-writable.
-    File::create_new(path(folder))?.write_all(content.map(fingerprint).unwrap_or_default().as_bytes())
+    File::create_new(path(folder))?.write_all(content.map_or_default(fingerprint).as_bytes())
 }
 
 pub(super) fn is_noted(folder: &Path, content: &[u8]) -> bool {

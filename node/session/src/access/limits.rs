@@ -81,7 +81,7 @@ impl CommandRate {
     pub(crate) fn count(&self, commands: u64, now: Millis) -> bool {
         let cost = commands * SECOND / self.per_second;
         let add = |until: u64| Some(until.max(now.0 * 1_000_000) + cost);
-        let _ = self.used_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let _ = self.used_until.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         !self.pause(now).is_zero()
     }
 

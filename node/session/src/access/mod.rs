@@ -220,7 +220,7 @@ impl Login {
             return true;
         }
         self.version = access.version.load(Ordering::Acquire);
-        let name = self.user.as_ref().map(|user| user.name.clone()).unwrap_or_default();
+        let name = self.user.as_ref().map_or_default(|user| user.name.clone());
         let Some(user) = access.users().find(name.as_bytes()).cloned() else { return false };
         self.user = Some(user);
         true

@@ -119,7 +119,7 @@ impl Permissions {
                 return Some(Refusal::Command(command.name.to_owned()));
             }
         } else {
-            let sub = args.get(1).map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).unwrap_or_default();
+            let sub = args.get(1).map_or_default(|name| String::from_utf8_lossy(name).to_ascii_lowercase());
             if !allows(&self.rules, command, &sub) {
                 let name = if sub.is_empty() { command.name.to_owned() } else { format!("{}|{sub}", command.name) };
                 return Some(Refusal::Command(name));

@@ -21,9 +21,9 @@ const MAX_ARG_BYTES: usize = 64;
 /// A truncated copy of a command's arguments.
 pub(crate) struct ShortArgs {
     /// The truncated arguments, concatenated.
-    bytes: SmallVec<[u8; 128]>,
+    bytes: SmallVec<u8, 128>,
     /// The original length of each kept argument.
-    lengths: SmallVec<[u32; MAX_ARGS]>,
+    lengths: SmallVec<u32, MAX_ARGS>,
     /// The number of arguments that were dropped.
     left_out: usize,
 }
@@ -33,7 +33,7 @@ impl ShortArgs {
         let kept = &args[..args.len().min(if command.may_carry_password() { 1 } else { MAX_ARGS })];
         let mut bytes = SmallVec::new();
         for arg in kept {
-            bytes.extend_from_slice(&arg[..arg.len().min(MAX_ARG_BYTES)]);
+            bytes.extend(&arg[..arg.len().min(MAX_ARG_BYTES)]);
         }
         Self { bytes, lengths: kept.iter().map(|arg| arg.len() as u32).collect(), left_out: args.len() - kept.len() }
     }

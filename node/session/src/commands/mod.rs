@@ -233,7 +233,7 @@ fn patterns_too_long() -> Reply {
 
 /// The name of the subcommand in lower case; empty if there is none.
 fn subcommand(args: &[Bytes]) -> String {
-    args.get(1).map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).unwrap_or_default()
+    args.get(1).map_or_default(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
 }
 
 /// The reply to `HELP`: a list of lines.

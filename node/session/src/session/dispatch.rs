@@ -471,7 +471,7 @@ impl Session {
             let is_local = options.database.is_default() && batch.context.executes_here(command, partition);
             (partition, command.key_of_default_map(args).filter(|_| is_local).map(|key| requests.lookup_hint(key)))
         };
-        let mut hints: SmallVec<[_; 64]> = split.parts().map(hint).collect();
+        let mut hints: SmallVec<_, 64> = split.parts().map(hint).collect();
         if hints.len() >= MIN_PREFETCH_BATCH {
             requests.prefetch(&mut hints, |(partition, hint)| Some((*partition, hint.as_mut()?)));
         }

@@ -48,8 +48,8 @@ impl Session {
             return false;
         }
         let commands = || group.commands.iter().filter_map(|parsed| group.resolve(parsed));
-        let mut keys = SmallVec::<[&[u8]; 64]>::new();
-        commands().for_each(|(_, args)| keys.extend_from_slice(&args[1..]));
+        let mut keys = SmallVec::<&[u8], 64>::new();
+        commands().for_each(|(_, args)| keys.extend(&args[1..]));
         self.gathers = self.gathers.wrapping_add(1);
         let id = RequestId { connection: self.client.id, request: OF_GATHER | u64::from(self.gathers), part: 0 };
         let room = self.port.memory.max_unread().saturating_sub(self.outbox.queue.unread_bytes());

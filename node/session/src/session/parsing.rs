@@ -43,9 +43,9 @@ pub(super) fn limits(login: &Login, port: &Port) -> Limits {
 /// A group of commands that were parsed and are not executed yet.
 #[derive(Default)]
 pub(super) struct CommandGroup<'a> {
-    pub(super) commands: SmallVec<[ParsedCommand; GROUP]>,
+    pub(super) commands: SmallVec<ParsedCommand, GROUP>,
     /// The arguments of all commands, one after the other.
-    pub(super) args: SmallVec<[&'a [u8]; 3 * GROUP]>,
+    pub(super) args: SmallVec<&'a [u8], { 3 * GROUP }>,
     /// Bytes of the input that the `GET` and `MGET` commands take.
     pub(super) read_bytes: usize,
 }

@@ -192,7 +192,7 @@ pub(super) fn reply_for_subscriber(
             return None;
         }
         (CommandId::Ping, [_] | [_, _]) => {
-            let text = args.get(1).map(|text| Bytes::copy_from_slice(text)).unwrap_or_default();
+            let text = args.get(1).map_or_default(|text| Bytes::copy_from_slice(text));
             Reply::Array(vec![Reply::text("pong"), Reply::Bulk(text)])
         }
         (CommandId::Ping | CommandId::Quit | CommandId::Reset, _) => return None,

@@ -70,7 +70,7 @@ impl TrackingOptions {
         if mode == TrackingMode::Broadcast && prefixes.is_empty() {
             prefixes.push(b"");
         }
-        let mut all = before.map(|before| before.listener.prefixes.clone()).unwrap_or_default();
+        let mut all = before.map_or_default(|before| before.listener.prefixes.clone());
         prefixes.into_iter().try_for_each(|prefix| add_prefix(&mut all, prefix))?;
         Ok(Self { mode, listener: Listener { prefixes: all, ignores_own_writes }, has_exception: false })
     }

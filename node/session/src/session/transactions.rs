@@ -162,7 +162,7 @@ impl TransactionState {
                 "EXECABORT Transaction discarded because too many keys were watched."
             }
             (_, Some(transaction)) => {
-                let watched = watched.map(|watched| watched.keys).unwrap_or_default();
+                let watched = watched.map_or_default(|watched| watched.keys);
                 return TransactionAction::Execute { queue: transaction.queue, watched };
             }
             (_, None) => "ERR EXEC without MULTI",

@@ -56,7 +56,7 @@ pub(super) struct Reads {
     pub(super) number: u64,
     pub(super) until: Millis,
     /// For each command, the number of its keys, or `None` for a `GET`.
-    pub(super) lengths: SmallVec<[Option<u16>; 16]>,
+    pub(super) lengths: SmallVec<Option<u16>, 16>,
 }
 
 impl Wait {

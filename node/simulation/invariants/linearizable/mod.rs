@@ -95,7 +95,7 @@ fn describe(operations: &[Operation]) -> String {
     let first = answers.partition_point(|at| search(&until(*at)) != Verdict::Refuted);
     let line = |operation: &Operation| {
         let Operation { command, invoked, completed, connection } = operation;
-        let connection = connection.map(|id| format!("#{id} ")).unwrap_or_default();
+        let connection = connection.map_or_default(|id| format!("#{id} "));
         match completed {
             Some((at, value)) => format!("{connection}{invoked}..{at} {command:?} -> {value:?}"),
             None => format!("{connection}{invoked}.. {command:?}"),

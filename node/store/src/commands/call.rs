@@ -298,7 +298,7 @@ impl<'a> CommandCall<'a, '_> {
         shape: Shape,
         select: impl FnOnce(CollectionView<'_>) -> Excerpt,
     ) -> CommandResult {
-        let elements = self.read_collection(self.arg(1), kind)?.map(select).unwrap_or_default();
+        let elements = self.read_collection(self.arg(1), kind)?.map_or_default(select);
         self.outcome.work += elements.length() * WORK_OF_ELEMENT;
         Ok(Reply::Listing(Box::new(Listing::new(elements, shape))))
     }

@@ -4,7 +4,7 @@
 //! removes the last item returns one change, the removal of the key, which is the events `lpop` and `del`.
 
 use mizuya_settings::keyspace_flags::KeyspaceFlags as Class;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub use super::call::STEP_OF;
 use super::{
@@ -22,7 +22,7 @@ pub struct KeyspaceEvent {
     pub name: &'static str,
 }
 
-pub type KeyspaceEvents = SmallVec<[KeyspaceEvent; 4]>;
+pub type KeyspaceEvents = SmallVec<KeyspaceEvent, 4>;
 
 const fn event(class: Class, name: &'static str) -> KeyspaceEvent {
     KeyspaceEvent { class, name }
@@ -133,16 +133,16 @@ impl Call<'_> {
             | Id::DmPlocklease => "expire",
             _ => return None,
         };
-        Some(smallvec![event(Class::GENERIC, name)])
+        Some([event(Class::GENERIC, name)].into())
     }
 
     fn of_string_command(&self) -> Option<KeyspaceEvents> {
         let name = match self.id {
             _ if self.is_removal => return None,
-            Id::Setex | Id::Psetex => return Some(smallvec![SET, EXPIRE]),
-            Id::Set if self.has_ttl(3) => return Some(smallvec![SET, EXPIRE]),
-            Id::Fill | Id::DmPut if self.has_ttl(4) => return Some(smallvec![SET, EXPIRE]),
-            Id::Msetex if self.has_ttl(self.args.len().saturating_sub(3)) => return Some(smallvec![EXPIRE, SET]),
+            Id::Setex | Id::Psetex => return Some([SET, EXPIRE].into()),
+            Id::Set if self.has_ttl(3) => return Some([SET, EXPIRE].into()),
+            Id::Fill | Id::DmPut if self.has_ttl(4) => return Some([SET, EXPIRE].into()),
+            Id::Msetex if self.has_ttl(self.args.len().saturating_sub(3)) => return Some([EXPIRE, SET].into()),
             Id::Set
             | Id::Setnx
             | Id::Getset
@@ -162,7 +162,7 @@ impl Call<'_> {
             Id::Append | Id::Setrange => self.name(),
             _ => return None,
         };
-        Some(smallvec![event(Class::STRING, name)])
+        Some([event(Class::STRING, name)].into())
     }
 
     fn of_collection_command(&self) -> Option<KeyspaceEvents> {
@@ -180,7 +180,7 @@ impl Call<'_> {
                 let pop = list(if is_left(3) { "lpop" } else { "rpop" });
                 return Some(self.is_key(2).then_some(push).into_iter().chain(self.is_key(1).then_some(pop)).collect());
             }
-            Id::Hsetex if self.has_ttl(2) && !self.is_removal => return Some(smallvec![hash("hset"), hash("hexpire")]),
+            Id::Hsetex if self.has_ttl(2) && !self.is_removal => return Some([hash("hset"), hash("hexpire")].into()),
             Id::Hset | Id::Hmset | Id::Hsetnx | Id::Hsetex if !self.is_removal => hash("hset"),
             Id::Hincrby | Id::Hincrbyfloat | Id::Hdel | Id::Hpersist => hash(self.name()),
             Id::Hgetdel => hash("hdel"),
@@ -212,6 +212,6 @@ impl Call<'_> {
             }
             _ => return None,
         };
-        Some(smallvec![single])
+        Some([single].into())
     }
 }

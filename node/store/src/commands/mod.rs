@@ -118,11 +118,11 @@ pub enum Access {
 pub type Args<'a> = [&'a [u8]];
 
 /// The changes that one command requests. Most commands request one, which needs no allocation.
-pub type Changes<'a> = SmallVec<[Change<'a>; 1]>;
+pub type Changes<'a> = SmallVec<Change<'a>, 1>;
 
 /// Slices of owned arguments, as [`execute`] takes them.
 #[inline]
-pub fn borrow_args<W: AsRef<[u8]>>(owned: &[W]) -> SmallVec<[&[u8]; 8]> {
+pub fn borrow_args<W: AsRef<[u8]>>(owned: &[W]) -> SmallVec<&[u8], 8> {
     owned.iter().map(AsRef::as_ref).collect()
 }
 

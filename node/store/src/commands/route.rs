@@ -164,7 +164,7 @@ pub fn split<'a>(
         return Err(errors::arity(command.name));
     }
     // One number for each key, which sorts fastest: its partition, whether it is apart, and its position in 32 bits.
-    let mut placed = SmallVec::<[u64; 64]>::with_capacity(groups.len());
+    let mut placed = SmallVec::<u64, 64>::with_capacity(groups.len());
     for (group, position) in groups.zip(0..) {
         let place = u64::from(partition(group[0], partitions)?.0) << 1 | u64::from(is_apart(group[0]));
         placed.push(place << 32 | position);

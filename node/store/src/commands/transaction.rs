@@ -72,7 +72,7 @@ impl CommandQueue {
         self.text.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&'static Command, SmallVec<[&[u8]; 8]>)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&'static Command, SmallVec<&[u8], 8>)> {
         let mut rest = &self.text[..];
         std::iter::from_fn(move || {
             let count = rest.try_get_u32().ok()?;
@@ -82,7 +82,7 @@ impl CommandQueue {
                 rest = others;
                 arg
             };
-            let args: SmallVec<_> = (0..count).map(|_| arg()).collect();
+            let args: SmallVec<_, _> = (0..count).map(|_| arg()).collect();
             Some((command_table::lookup(&args).ok()?, args))
         })
     }

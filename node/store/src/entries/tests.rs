@@ -142,7 +142,7 @@ proptest! {
             prop_assert_eq!((store.digest(), store.expiring()), (plain.digest(), plain.expiring()));
         }
         for ((map, key), (value, expires, version)) in &model {
-            let expected = Some((value.clone(), *expires, *version)).filter(|_| expires.is_none_or(|at| at >= now));
+            let expected = expires.is_none_or(|at| at >= now).then(|| (value.clone(), *expires, *version));
             let seen = |entry: Entry<'_>| (entry.to_bytes().unwrap(), entry.expires(), entry.version());
             let placed = Key::at(key, store.prefetch_entry(LookupHint::new(HashOrder::new(3, map).position(key))));
             prop_assert_eq!(store.peek(map, &key[..], now).map(seen), expected.clone());

@@ -81,7 +81,7 @@ impl Store {
     pub fn apply_usage(&mut self, usage: &BucketUsage) {
         let covered = self.table.buckets_from(usage.hashes.start).take(MAX_BUCKETS);
         let covered = covered.take_while(|(_, hashes)| hashes.start < usage.hashes.end).map(|(bucket, _)| bucket);
-        for bucket in covered.collect::<smallvec::SmallVec<[usize; MAX_BUCKETS]>>() {
+        for bucket in covered.collect::<smallvec::SmallVec<usize, MAX_BUCKETS>>() {
             for [low, high, uses] in usage.entries.as_chunks::<ENTRY_BYTES>().0 {
                 let tag = u16::from_le_bytes([*low, *high]);
                 let index = self.table.bucket(bucket).iter().position(|entry| entry.tag() == tag);

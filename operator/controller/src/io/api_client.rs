@@ -145,7 +145,7 @@ impl Proxy {
         // The host follows the last `@`, but the matcher splits at the first.
         let url = url.replacen('@', "%40", url.matches('@').count().saturating_sub(1));
         let url = if url.contains("://") { url } else { format!("http://{url}") };
-        let proxy = Matcher::builder().all(url).build().intercept(&Uri::from_static("https://any"))?;
+        let proxy = Matcher::builder().all(url).build_lossy().intercept(&Uri::from_static("https://any"))?;
         let uri = proxy.uri();
         match uri.scheme_str()? {
             "http" | "https" => Some(Self::Http(proxy)),
@@ -187,7 +187,7 @@ fn is_exempt(server: &Uri, no_proxy: &str) -> bool {
         let pattern = pattern.strip_prefix('*').filter(|rest| rest.starts_with('.')).unwrap_or(pattern);
         // A leading dot selects only the subdomains.
         let is_parent = pattern.strip_prefix('.').is_some_and(|parent| parent.eq_ignore_ascii_case(host));
-        !is_parent && Matcher::builder().all("any").no(pattern).build().intercept(server).is_none()
+        !is_parent && Matcher::builder().all("any").no(pattern).build_lossy().intercept(server).is_none()
     })
 }
 

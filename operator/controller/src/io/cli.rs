@@ -173,8 +173,7 @@ fn run(mut arguments: RunArguments) -> anyhow::Result<()> {
     } else {
         log.init();
     }
-    // TLS to Kubernetes and to the nodes needs a crypto provider. This fails only if one is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    mizuya_pki::tls::install_provider();
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(operate(arguments))
 }
 
@@ -256,7 +255,7 @@ async fn node_image(client: &Client, arguments: &RunArguments) -> anyhow::Result
         .get(pod)
         .await
         .context("cannot read the operator's own pod, from whose image the node image is derived")?;
-    let containers = pod.spec.map(|spec| spec.containers).unwrap_or_default();
+    let containers = pod.spec.map_or_default(|spec| spec.containers);
     let own = containers.into_iter().find(|container| container.name == install::CONTAINER);
     let image = own.and_then(|container| container.image).context("the operator's own pod has no image")?;
     operator_facts::node_image_of(&image).map_err(anyhow::Error::msg)

@@ -62,7 +62,7 @@ impl KubernetesError {
 
     fn causes(&self) -> &[StatusCause] {
         let kube::Error::Api(status) = &*self.source else { return &[] };
-        status.details.as_ref().map(|details| details.causes.as_slice()).unwrap_or_default()
+        status.details.as_ref().map_or_default(|details| details.causes.as_slice())
     }
 
     fn has_code(&self, codes: &[u16]) -> bool {

@@ -56,8 +56,7 @@ impl NodeAddress {
         let ip = pod.address.as_ref()?;
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
         let port = kubernetes.cluster.spec.ports.gossip_port() as u16;
-        let files =
-            kubernetes.secrets.get(&Child::OperatorSecret).map(|it| it.client_files.clone()).unwrap_or_default();
+        let files = kubernetes.secrets.get(&Child::OperatorSecret).map_or_default(|it| it.client_files.clone());
         Some(Self {
             uri: format!("https://{host}:{port}"),
             member: id.member(ordinal),

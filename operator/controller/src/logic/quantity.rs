@@ -26,7 +26,7 @@ pub fn millicores(quantity: &Quantity) -> Option<u64> {
 
 /// Describes a transfer, such as `1.5Gi moved, 6Gi left, about 40 s`.
 pub fn progress(Transfer { bytes_moved, bytes_left, seconds_left }: Transfer) -> String {
-    let time = seconds_left.map(|seconds| format!(", {}", rough_time(seconds))).unwrap_or_default();
+    let time = seconds_left.map_or_default(|seconds| format!(", {}", rough_time(seconds)));
     format!("{} moved, {} left{time}", human_readable(bytes_moved), human_readable(bytes_left))
 }
 

@@ -139,7 +139,7 @@ fn findings(sample: &Sample) -> Vec<String> {
     let refused = |(name, calls): (&String, &u64)| {
         let error = command_table::lookup(&name.split('|').map(str::as_bytes).collect::<Vec<_>>()).err()?;
         let text = error.command_error().filter(|text| text.starts_with("ERR unknown"))?;
-        let advice = text.split_once("': ").map(|(_, advice)| format!(": {advice}")).unwrap_or_default();
+        let advice = text.split_once("': ").map_or_default(|(_, advice)| format!(": {advice}"));
         Some(format!("{} ({calls} calls) is refused{advice}", name.replace('|', " ").to_uppercase()))
     };
     let mut findings: Vec<_> = sample.calls.iter().filter_map(refused).collect();

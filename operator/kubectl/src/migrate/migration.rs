@@ -570,7 +570,7 @@ impl<'a> Migration<'a> {
             Task::Idle if self.switchover.is_some() => ("waiting for the last writes", None),
             Task::Idle => ("following", None),
         };
-        let age = self.oldest_change().map(|reported| reported.elapsed()).unwrap_or_default();
+        let age = self.oldest_change().map_or_default(|reported| reported.elapsed());
         let keys = self.backlog() + self.batch.as_ref().map_or(0, |batch| batch.keys.len());
         // While keys may have been missed, the age of the known changes says too little.
         let knows_lag = self.pair.plan.follows && activity != "scanning again";

@@ -82,7 +82,7 @@ pub(super) async fn entries(side: &mut Side, keys: &[Vec<u8>], shapes: &[Shape])
 
 async fn add_field_deadlines(side: &mut Side, keys: &[Vec<u8>], found: &mut [Found]) -> Result<()> {
     let requests = keys.iter().zip(found.iter_mut()).map(|(key, found)| {
-        let names: Vec<&Vec<u8>> = fields(found).map(|fields| fields.keys().collect()).unwrap_or_default();
+        let names: Vec<&Vec<u8>> = fields(found).map_or_default(|fields| fields.keys().collect());
         let ask = |names: &[&Vec<u8>]| cmd("HPEXPIRETIME").arg(key).arg("FIELDS").arg(names.len()).arg(names).clone();
         Request { key, commands: names.chunks(PIECE_ELEMENTS).map(ask).collect() }
     });

@@ -179,7 +179,7 @@ impl Rates {
     fn new(nodes: &[NodeInterval<'_>], elapsed: Elapsed) -> Self {
         let sum = |counter: fn(&NodeActivity) -> Option<u64>| nodes.iter().map(|node| node.increase(counter)).sum();
         let mut latency = Histogram::default();
-        let latency_of = |node: &NodeActivity| node.traffic.as_ref().map(ClientTraffic::latency).unwrap_or_default();
+        let latency_of = |node: &NodeActivity| node.traffic.as_ref().map_or_default(ClientTraffic::latency);
         for node in nodes {
             latency.add(&latency_of(node.now).since(&latency_of(node.before)));
         }

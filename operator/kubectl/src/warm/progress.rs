@@ -27,7 +27,7 @@ impl WarmProgress {
     pub(super) fn add(&mut self, keys: usize) -> Instant {
         self.done += keys as u64;
         if self.shown.elapsed() >= INTERVAL {
-            let of = self.of.map(|all| format!(" of {all}")).unwrap_or_default();
+            let of = self.of.map_or_default(|all| format!(" of {all}"));
             eprintln!("{}{of} keys", self.done);
             self.shown = Instant::now();
         }

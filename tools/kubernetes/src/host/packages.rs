@@ -26,7 +26,7 @@ const SERVICES: [(&str, &str); 2] = [("containerd", "containerd"), ("etcd-server
 /// Installs missing packages and stops the services that they start.
 pub(crate) fn install_missing() -> Result<()> {
     if !command::is_installed("go") {
-        bail!("the cluster's programs are built from Go modules: install Go 1.26 or newer and put it on the PATH");
+        bail!("the cluster's programs are built from Go modules: install Go 1.27 or newer and put it on the PATH");
     }
     let mut missing = missing(&PROGRAMS);
     if !std::path::Path::new(CNI_PLUGINS).join("bridge").exists() {

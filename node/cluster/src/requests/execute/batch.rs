@@ -79,7 +79,7 @@ impl<'a> BatchRun<'a> {
     }
 
     /// Replaces `group` with the first commands of `input`, and prefetches their keys.
-    pub(crate) fn read_group<'b>(&self, mut input: &'b [u8], group: &mut SmallVec<[Received<'b>; GROUP]>) {
+    pub(crate) fn read_group<'b>(&self, mut input: &'b [u8], group: &mut SmallVec<Received<'b>, GROUP>) {
         let partitions = &self.shared.partitions;
         group.clear();
         while group.len() < GROUP

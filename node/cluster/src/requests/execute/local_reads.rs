@@ -117,7 +117,7 @@ pub(crate) fn try_local_mget(
 ) -> bool {
     let partitions = &shared.partitions;
     // One number for each key, which sorts fastest: its partition, and its position in 16 bits.
-    let mut order: SmallVec<[u32; 64]> = SmallVec::with_capacity(keys.len());
+    let mut order: SmallVec<u32, 64> = SmallVec::with_capacity(keys.len());
     for (key, at) in keys.iter().zip(0..) {
         let Ok(partition) = commands::partition(key, shared.config.partitions) else { return false };
         if !batch.routing.has_readable_replica(partition) && !queues.can_execute_locally(&batch.routing, partition) {
@@ -126,10 +126,10 @@ pub(crate) fn try_local_mget(
         partitions.prefetch_lock(partition);
         order.push(u32::from(partition.0) << 16 | at);
     }
-    let mut sought: SmallVec<[(LookupHint, usize); 64]> = keys.iter().map(|key| (partitions.hint(key), 0)).collect();
+    let mut sought: SmallVec<(LookupHint, usize), 64> = keys.iter().map(|key| (partitions.hint(key), 0)).collect();
     // Partitions are locked in ascending order, so that two such reads can't deadlock.
     order.sort_unstable();
-    let mut copies: SmallVec<[MutexGuard<'_, PartitionCopy>; 64]> = SmallVec::new();
+    let mut copies: SmallVec<MutexGuard<'_, PartitionCopy>, 64> = SmallVec::new();
     let mut last = None;
     for (partition, at) in order.iter().map(|key| (Partition((key >> 16) as u16), usize::from(*key as u16))) {
         if last.replace(partition) != Some(partition) {
@@ -152,7 +152,7 @@ pub(crate) fn try_local_mget(
 /// Answers a [`Request::Keys`](mizuya_store::commands::request::Request::Keys) with at most `max_bytes`, or
 /// declines it (rule F6, gathered reads).
 pub(crate) fn read_list(queues: &Queues, keys: &[u8], max_bytes: usize, cx: &mut CallContext<'_>) -> Reply {
-    let keys: SmallVec<[&[u8]; 64]> = Items(keys).flatten().take(MAX_KEYS_AT_ONCE).collect();
+    let keys: SmallVec<&[u8], 64> = Items(keys).flatten().take(MAX_KEYS_AT_ONCE).collect();
     let framing = Reply::text("").size_hint();
     let mut values = ValueList::new(MAX_LIST_BYTES.min(max_bytes.saturating_sub(framing)));
     let batch = BatchContext::new(cx.shared, cx.clock, cx.random);

@@ -85,7 +85,7 @@ pub(super) fn publish(
     let addressing = copy.events.interests.address(message);
     cx.effects.work += MESSAGE_WORK + addressing.work + args[2].len() / 4;
     let reply = Reply::Integer(addressing.receivers as i64);
-    let recipients = addressing.event.as_ref().map(|event| event.recipients.clone()).unwrap_or_default();
+    let recipients = addressing.event.as_ref().map_or_default(|event| event.recipients.clone());
     if recipients.backlog() > MAX_PUBLISH_BACKLOG {
         return Err(Reply::not_executed(
             Obstacle::Overloaded,

@@ -181,9 +181,9 @@ pub(crate) fn try_local_script(
         return LocalScript::NeedsTask;
     };
     let invocation = Invocation { source: &known.source, arguments, rights: Rights { access, permissions } };
-    let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
-    words.extend_from_slice(arguments.keys);
-    words.extend_from_slice(arguments.args);
+    let mut words = SmallVec::<&[u8], 8>::from([invocation.source]);
+    words.extend(arguments.keys);
+    words.extend(arguments.args);
     let requirements = Requirements { access, growth: Some(Cost::Large), args: &words, added: None };
     let scope = Scope { origin: &Origin::Client(request_id), partition, options };
     let cx = &mut batch.call(shared, effects);

@@ -385,7 +385,7 @@ impl Next<'_> {
         let is_new = former.is_none_or(|former| former.state == MemberState::Joining);
         let member = joiner.member(id, name, if is_new { MemberState::Joining } else { MemberState::Active });
         let has_vote = former.is_some_and(|former| former.has_vote);
-        let past = former.map(Member::legacy).unwrap_or_default();
+        let past = former.map_or_default(Member::legacy);
         self.topology.members.push(Member { has_vote, past, ..member });
     }
 

@@ -160,7 +160,7 @@ impl AccessFiles {
             }
             Ok(())
         });
-        let error = result.err().map(|error| error.to_string()).unwrap_or_default();
+        let error = result.err().map_or_default(|error| error.to_string());
         if error != self.reported && !error.is_empty() {
             tracing::warn!(error, "the new users, passwords or certificates cannot be used; keeping the previous ones");
         }

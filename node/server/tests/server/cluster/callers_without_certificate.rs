@@ -8,7 +8,6 @@ use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
 use rustls::{
     ClientConfig, RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, ServerName, pem::PemObject},
 };
 use tokio::{
@@ -34,7 +33,7 @@ impl Caller {
         let mut roots = RootCertStore::empty();
         let authority = std::fs::read(network.folder().join("ca.crt")).unwrap();
         roots.add(CertificateDer::from_pem_slice(&authority).unwrap()).unwrap();
-        let tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let tls = ClientConfig::builder_with_provider(mizuya_pki::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

@@ -109,7 +109,7 @@ pub(super) fn unknown_command(args: &Args<'_>) -> Reply {
         let shown = &arg[..arg.len().min(MAX_REPEATED - arguments.len())];
         arguments.extend(["'", &printable(shown), "' "]);
     }
-    let name = args.first().map(|name| printable(&name[..name.len().min(MAX_REPEATED)])).unwrap_or_default();
+    let name = args.first().map_or_default(|name| printable(&name[..name.len().min(MAX_REPEATED)]));
     with_advice(UNKNOWN_COMMAND, &name)
         .unwrap_or_else(|| Reply::error(format!("{UNKNOWN_COMMAND} '{name}', with args beginning with: {arguments}")))
 }

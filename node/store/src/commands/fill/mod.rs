@@ -469,7 +469,7 @@ impl<'a> CommandCall<'a, '_> {
         if !rules.any_serves_stale() {
             return None;
         }
-        let windows: SmallVec<[FillWindow; 4]> = self.fill_windows(key).collect();
+        let windows: SmallVec<FillWindow, 4> = self.fill_windows(key).collect();
         let (entry, ended) = self.store.get_including_expired(self.map, self.key(key))?;
         let ended = ended?;
         // A value written just after a deletion may be the deleted value.

@@ -36,7 +36,7 @@ pub(crate) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
         StoredData::Collection { kind, .. } => {
             let collection = call.collection_to_change(key, kind)?;
             check_bytes_at_once(collection.as_ref().map_or(0, |collection| collection.elements.size()))?;
-            let elements = collection.map(|collection| collection.elements.to_packed()).unwrap_or_default();
+            let elements = collection.map_or_default(|collection| collection.elements.to_packed());
             (kind as u8, CollectionEdit { kind, base: None, elements }.with_times_left(call.now()).elements)
         }
     };

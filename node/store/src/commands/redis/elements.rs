@@ -86,8 +86,8 @@ pub(super) fn bulk(bytes: &[u8]) -> Reply {
 }
 
 /// Removes duplicate names and keeps their order.
-pub(super) fn distinct<'n>(names: impl Iterator<Item = &'n [u8]>) -> SmallVec<[&'n [u8]; 4]> {
-    let mut names: SmallVec<_> = names.collect();
+pub(super) fn distinct<'n>(names: impl Iterator<Item = &'n [u8]>) -> SmallVec<&'n [u8], 4> {
+    let mut names: SmallVec<_, _> = names.collect();
     if names.len() > 1 {
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(*name));

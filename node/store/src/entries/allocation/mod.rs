@@ -3,7 +3,8 @@
 pub(super) mod page_usage;
 
 /// The bytes that mimalloc uses for an allocation. Its sizes are multiples of 16 up to 64 bytes, then four for each
-/// doubling, and multiples of 64 KiB from 16 MiB on.
+/// doubling. Above 80 KiB, where a block has its own page, those are an estimate, and so are the multiples of 64 KiB
+/// from 16 MiB on.
 pub(super) fn allocated_size(size: usize) -> u64 {
     let unit = match size {
         0..=64 => 16,
@@ -15,7 +16,7 @@ pub(super) fn allocated_size(size: usize) -> u64 {
 
 /// Returns the size of the pages in which mimalloc keeps blocks of this size, or `None` if each block has its own page.
 pub(super) fn page_size(block_size: u64) -> Option<u64> {
-    const PAGES_BY_LARGEST_BLOCK: [(u64, u64); 3] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10), (512 << 10, 4 << 20)];
+    const PAGES_BY_LARGEST_BLOCK: [(u64, u64); 2] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10)];
     PAGES_BY_LARGEST_BLOCK.into_iter().find(|(largest, _)| block_size <= *largest).map(|(_, page)| page)
 }
 

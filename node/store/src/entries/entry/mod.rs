@@ -964,7 +964,7 @@ const fn field_length(flags: u8, SizeBits { shift, choices }: SizeBits) -> usize
 
 /// How many bytes a number needs.
 fn significant_bytes(number: u64) -> usize {
-    (u64::BITS - number.leading_zeros()).div_ceil(u8::BITS) as usize
+    number.bit_width().div_ceil(u8::BITS) as usize
 }
 
 /// Reads a varint: seven bits in each byte, the lowest first. Moves `at` behind it.

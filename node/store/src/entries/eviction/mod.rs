@@ -31,7 +31,7 @@ pub(super) mod loading;
 pub(super) mod window;
 
 use mizuya_settings::Eviction;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{
     entry::{prefetch_all, uses::Uses},
@@ -67,7 +67,7 @@ const LEAST_WEIGHT: u32 = 16;
 const INDEX_BITS: u32 = 32;
 
 /// Entries to evict, each from a different bucket.
-pub(super) type Batch = SmallVec<[Location; MAX_BATCH]>;
+pub(super) type Batch = SmallVec<Location, MAX_BATCH>;
 
 /// An item of a table from which [`Evictions`] chooses.
 pub(super) trait Evictable: Tagged {
@@ -230,8 +230,8 @@ impl Evictions {
         let highest = if victims == Victims::Any { Uses::from_bits(Uses::MASK) } else { Uses::MAX };
         let filter = Filter { policy, highest, may_go };
         let batch = (table.buckets() / BUCKETS_PER_VICTIM).clamp(1, MAX_BATCH);
-        let mut searches: SmallVec<[Search; MAX_BATCH]> = smallvec![Search::default(); batch];
-        let mut open: SmallVec<[usize; MAX_BATCH]> = (0..batch).collect();
+        let mut searches: SmallVec<Search, MAX_BATCH> = std::iter::repeat_n(Search::default(), batch).collect();
+        let mut open: SmallVec<usize, MAX_BATCH> = (0..batch).collect();
         for _ in 0..SAMPLES {
             for at in &open {
                 let search = &mut searches[*at];

@@ -13,7 +13,7 @@ pub(super) mod retired_tags;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use self::retired_tags::RetiredTags;
 use super::{
@@ -31,7 +31,7 @@ const MAX_ENDS: usize = 8;
 
 pub(super) struct Invalidation {
     /// The expiry times of entries below each version, oldest first. Entries above the last version are valid.
-    ends: SmallVec<[(Version, Millis); 1]>,
+    ends: SmallVec<(Version, Millis), 1>,
     /// The time of the latest invalidation.
     last: Millis,
     /// How long the invalidation is retained after those times.
@@ -40,7 +40,7 @@ pub(super) struct Invalidation {
 
 impl Invalidation {
     fn new(version: Version, first: Millis, last: Millis, lasts: Duration) -> Self {
-        Self { ends: smallvec![(version, first)], last, lasts }
+        Self { ends: [(version, first)].into(), last, lasts }
     }
 
     fn version(&self) -> Version {
@@ -248,7 +248,7 @@ impl Invalidations {
     pub(super) fn forget_details(&mut self) {
         self.sweep = None;
         for known in self.by_name.values_mut() {
-            known.ends = smallvec![(known.version(), known.first())];
+            known.ends = [(known.version(), known.first())].into();
         }
     }
 

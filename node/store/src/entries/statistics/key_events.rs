@@ -56,12 +56,12 @@ pub(super) struct KeyName {
     pub(crate) hash: u64,
     pub(crate) map: Bytes,
     /// At most one byte more than [`MAX_NAME_BYTES`], to show that the key was truncated.
-    pub(crate) key: SmallVec<[u8; 40]>,
+    pub(crate) key: SmallVec<u8, 40>,
 }
 
 impl KeyName {
     pub(crate) fn new(hash: u64, map: Bytes, key: &[u8]) -> Self {
-        Self { hash, map, key: SmallVec::from_slice(&key[..key.len().min(MAX_NAME_BYTES + 1)]) }
+        Self { hash, map, key: SmallVec::from(&key[..key.len().min(MAX_NAME_BYTES + 1)]) }
     }
 }
 

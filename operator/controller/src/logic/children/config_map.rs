@@ -120,7 +120,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         maps,
         origins: spec.origins.iter().map(origin).collect(),
         loads: loads::settings(spec)?,
-        watched_tables: spec.postgres.as_ref().map(invalidation::watched_tables).unwrap_or_default(),
+        watched_tables: spec.postgres.as_ref().map_or_default(invalidation::watched_tables),
         log: log_filter(spec.logging.level).to_owned(),
         ..Settings::default()
     };
@@ -263,7 +263,7 @@ fn map_settings(
             enabled_percent: rule.enabled_percent.map(u32::try_from).and_then(Result::ok),
             shadow: rule.shadow,
             max_memory: bytes("rules: maxMemory", rule.max_memory.as_ref())?.unwrap_or_default(),
-            eviction: rule.eviction.map(Into::into).unwrap_or_default(),
+            eviction: rule.eviction.map_or_default(Into::into),
             compress: rule.compress,
             compare_one_in: rule.compare_one_in.map_or(0, number),
             drill: rule.drill.as_ref().map(drill),

@@ -89,7 +89,7 @@ pub fn watched_tables(postgres: &Postgres) -> BTreeSet<String> {
 /// under a new tag value. The fill window expires that value, and with it those responses.
 pub fn add_tag_rule(maps: &mut Vec<MapSettings>, default_map: &str) {
     let rules = rules_of(maps, default_map);
-    let of_all = rules.iter().find(|rule| rule.prefix.is_empty()).map(|rule| rule.fill_window).unwrap_or_default();
+    let of_all = rules.iter().find(|rule| rule.prefix.is_empty()).map_or_default(|rule| rule.fill_window);
     if !rules.iter().any(|rule| rule.prefix == TAG_PREFIX) {
         rules.push(KeyRule {
             prefix: TAG_PREFIX.to_owned(),

@@ -49,7 +49,7 @@ pub fn refreshes(observed: &Observed, revision: Option<&str>) -> Vec<Step> {
     let credentials = &observed.credentials;
     let has_old_secret =
         |reply: &StatusReply| !credentials.fingerprint.is_empty() && reply.credentials != credentials.fingerprint;
-    let mut behind = revision.map(|revision| nodes_behind(observed, revision)).unwrap_or_default();
+    let mut behind = revision.map_or_default(|revision| nodes_behind(observed, revision));
     behind.extend(observed.nodes.successful().filter(|(_, reply)| has_old_secret(reply)).map(|(ordinal, _)| ordinal));
     behind.extend(rotation::nodes_with_old_files(observed));
     let secret = observed.kubernetes.secrets.get(&Child::SecuritySecret).map(|secret| &secret.resource_version);

@@ -38,7 +38,7 @@ pub(super) fn newly_protected(settings: Diff<&Settings>) -> Vec<String> {
 
 fn map(risks: &mut Risks, map: Diff<&MapSettings>) {
     let name = map.old.name.as_ref().or(map.new.name.as_ref());
-    let in_map = name.map(|name| format!(" in map {name}")).unwrap_or_default();
+    let in_map = name.map_or_default(|name| format!(" in map {name}"));
     let mut all = risks.of(Live);
     let ttl = |map: &MapSettings| time_limit(map.default_ttl);
     all.deletes(
@@ -58,7 +58,7 @@ fn map(risks: &mut Risks, map: Diff<&MapSettings>) {
             let rule = map.rules.iter().filter(matches).max_by_key(|rule| (rule.prefix.len(), rule.database));
             rule.unwrap_or(&without_policy)
         });
-        let database = of_keys.database.map(|number| format!(" in database {number}")).unwrap_or_default();
+        let database = of_keys.database.map_or_default(|number| format!(" in database {number}"));
         rule(risks, applied, format!("{}*{database}{in_map}", of_keys.prefix));
     }
 }

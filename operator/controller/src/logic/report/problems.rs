@@ -72,7 +72,7 @@ fn started_empty(reconciled: &Reconciled<'_>, at: &Time) -> ProblemStatus {
         return known.clone();
     }
     let keys = previous.statistics.as_ref().map(|statistics| statistics.keys).filter(|keys| *keys > 0);
-    let keys = keys.map(|keys| format!(", and about {keys} keys were lost")).unwrap_or_default();
+    let keys = keys.map_or_default(|keys| format!(", and about {keys} keys were lost"));
     let cause = if reconciled.observed.kubernetes.cluster.spec.storage.is_some() {
         "their volumes had no keys of this cache. Check that the PersistentVolumeClaims are not deleted with the \
          pods, or after a restore, that they have the backup's data and are in its namespace"

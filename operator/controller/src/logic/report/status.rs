@@ -77,7 +77,7 @@ fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalSt
     let Reconciled { observed, plan, .. } = *reconciled;
     let previous = &reconciled.previous.internal;
     let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
-    let ready_image = Some(plan.image.clone()).filter(|_| is_applied(reconciled) && is_complete && !plan.is_stopped());
+    let ready_image = (is_applied(reconciled) && is_complete && !plan.is_stopped()).then(|| plan.image.clone());
     let ready_size = ClusterSize::of(observed, 0..plan.replicas).filter(|_| is_complete);
     let ready_capacity = ready_size.and_then(|size| i64::try_from(size.capacity(observed)).ok());
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));

@@ -15,7 +15,7 @@ pub fn with_error(status: &Value, generation: Option<i64>, error: &str, now: Tim
     let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
     for (kind, value) in [("Ready", "False"), ("Reconciling", "False"), ("Stalled", "True")] {
         let known = conditions.iter().position(|condition| condition["type"] == kind);
-        let known = known.map(|at| conditions.remove(at)).unwrap_or_default();
+        let known = known.map_or_default(|at| conditions.remove(at));
         let since = if known["status"] == value { known["lastTransitionTime"].clone() } else { json!(Time(now)) };
         conditions.push(json!({
             "type": kind,

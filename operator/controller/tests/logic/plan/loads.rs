@@ -178,7 +178,7 @@ fn a_preview_mentions_the_sql_for_new_tables_and_for_the_cleanup() {
         let mut observed = world.observe();
         observed.kubernetes.cluster.spec.postgres = serde_json::from_value(postgres).unwrap();
         let found = preview(&observed).into_iter().find(|change| change.kind == ChangeKind::Database);
-        found.map(|change| change.message).unwrap_or_default()
+        found.map_or_default(|change| change.message)
     };
     let mut postgres = json!(spec(&json!({})).postgres);
     let new = database(&World::new(CacheClusterSpec::default()), postgres.clone());

@@ -51,7 +51,7 @@ fn zone_field(world: &World) -> (Option<String>, String) {
     let observed = world.observe();
     let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
     let known = status.conditions.into_iter().find(|condition| condition.type_ == "ZoneResilient");
-    (field, known.map(|known| known.reason).unwrap_or_default())
+    (field, known.map_or_default(|known| known.reason))
 }
 
 #[test]

@@ -285,7 +285,7 @@ impl World {
                 kubernetes.settings_revision().unwrap_or_default().clone_into(&mut reply.settings_revision);
             }
             reply.secrets = node.fingerprint.clone().into();
-            reply.environment = pod.environments.map(|it| it.to_string()).unwrap_or_default();
+            reply.environment = pod.environments.map_or_default(|it| it.to_string());
             (ordinal, Ok(reply))
         };
         ordinals.into_iter().map(reply).collect()
