@@ -1,7 +1,10 @@
 //! A test CA that signs certificates for the client port.
 
 use anyhow::Result;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256,
+};
 use serde_json::{Value, json};
 
 /// A CA with a fresh key.
@@ -14,7 +17,7 @@ impl Authority {
         request.distinguished_name.push(DnType::CommonName, "authority");
         request.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         request.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        Ok(Self(CertifiedIssuer::self_signed(request, KeyPair::generate()?)?))
+        Ok(Self(CertifiedIssuer::self_signed(request, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?))
     }
 
     /// Returns the CA's certificate, which clients trust.
@@ -24,7 +27,7 @@ impl Authority {
 
     /// A new certificate for a name or an address, as the data of a Secret.
     pub fn sign(&self, subject: &str) -> Result<Value> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = CertificateParams::new([subject.to_owned()])?.signed_by(&key, &self.0)?;
         Ok(json!({ "tls.crt": certificate.pem(), "tls.key": key.serialize_pem() }))
     }

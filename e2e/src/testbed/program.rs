@@ -9,7 +9,8 @@ use tokio::process::Command;
 /// The folder with the programs of this source tree, for tests that run them without a container.
 pub fn built_programs() -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let folder = test.parent().and_then(Path::parent).context("tests are in a folder beside the programs")?;
+    let folder = test.ancestors().find(|folder| folder.ends_with("build")).and_then(Path::parent);
+    let folder = folder.context("tests are in the folder `build`, beside the programs")?;
     Ok(folder.to_owned())
 }
 

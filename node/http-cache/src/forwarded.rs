@@ -62,7 +62,7 @@ pub(crate) fn remove_overrides(headers: &mut HeaderMap, base: &BaseUrl) {
 pub(crate) fn remove_client(headers: &mut HeaderMap) {
     let pair = |name| Some(format!("{name}={}", forwarded_parameter(headers, name)?));
     let public: Vec<String> = ["host", "proto"].into_iter().filter_map(pair).collect();
-    match HeaderValue::try_from(public.join(";")) {
+    match HeaderValue::from_bytes(public.join(";").as_bytes()) {
         Ok(value) if !value.is_empty() => headers.insert(header::FORWARDED, value),
         _ => headers.remove(header::FORWARDED),
     };
@@ -136,7 +136,7 @@ impl PublicAddress {
         for name in LOCATIONS {
             if let Some(value) = response.get_mut(name)
                 && let Ok(location) = str::from_utf8(value.as_bytes())
-                && let Some(Ok(public)) = self.rewrite(location, base).map(HeaderValue::try_from)
+                && let Some(Ok(public)) = self.rewrite(location, base).map(|it| HeaderValue::from_bytes(it.as_bytes()))
             {
                 *value = public;
             }
@@ -158,5 +158,19 @@ impl PublicAddress {
             None if path[1..].starts_with(['/', '\\', '\t']) => format!("/.{path}"),
             None => path,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_location_that_is_not_ascii_loses_the_address_of_the_origin_too() {
+        let location = HeaderValue::from_bytes("http://origin/grüße".as_bytes()).unwrap();
+        let mut response = HeaderMap::from_iter([(header::LOCATION, location)]);
+        let base = BaseUrl::parse("http://origin").unwrap();
+        PublicAddress::of(&HeaderMap::new()).rewrite_locations(&mut response, &base);
+        assert_eq!(response[header::LOCATION].as_bytes(), "/grüße".as_bytes());
     }
 }

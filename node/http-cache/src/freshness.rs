@@ -283,7 +283,7 @@ mod tests {
     fn answer(status: u16, headers: Headers) -> response::Parts {
         let mut response = Response::builder().status(status);
         for (name, value) in headers {
-            response = response.header(*name, *value);
+            response = response.header(*name, value.as_bytes());
         }
         response.body(()).unwrap().into_parts().0
     }

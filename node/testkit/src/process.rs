@@ -24,7 +24,8 @@ const LOG_FILE: &str = "log";
 
 /// Returns the path in `MIZUYA_TEST_NODE`, or else that of the `mizuya-node` that was built with this test.
 pub fn node_program() -> PathBuf {
-    let built = env::current_exe().unwrap().parent().unwrap().with_file_name("mizuya-node");
+    let test = env::current_exe().unwrap();
+    let built = test.ancestors().find(|folder| folder.ends_with("build")).unwrap().with_file_name("mizuya-node");
     let file = env::var_os("MIZUYA_TEST_NODE").map_or(built, PathBuf::from);
     assert!(file.is_file(), "{} is missing: build it with the profile of this test", file.display());
     file

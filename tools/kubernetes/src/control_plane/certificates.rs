@@ -5,7 +5,7 @@ use crate::folders::StateFolder;
 use anyhow::{Context, Result};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use std::path::PathBuf;
 
@@ -40,7 +40,7 @@ impl<'a> Authority<'a> {
         request.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         request.key_usages =
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-        let issuer = CertifiedIssuer::self_signed(request, KeyPair::generate()?)?;
+        let issuer = CertifiedIssuer::self_signed(request, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?;
         let files = write(state, name, &issuer.pem(), &issuer.key().serialize_pem())?;
         Ok(Self { state, issuer, files })
     }
@@ -72,7 +72,7 @@ impl<'a> Authority<'a> {
 
     fn sign(&self, file: &str, mut request: CertificateParams) -> Result<Pair> {
         request.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = request.signed_by(&key, &self.issuer)?;
         write(self.state, file, &certificate.pem(), &key.serialize_pem())
     }
@@ -80,7 +80,7 @@ impl<'a> Authority<'a> {
 
 /// Creates the key pair that signs service account tokens. The result's `certificate` is the public key.
 pub(crate) fn service_account_key(state: &StateFolder) -> Result<Pair> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     write(state, "service-account", &key.public_key_pem(), &key.serialize_pem())
 }
 
