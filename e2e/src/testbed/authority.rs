@@ -28,7 +28,10 @@ impl Authority {
     /// A new certificate for a name or an address, as the data of a Secret.
     pub fn sign(&self, subject: &str) -> Result<Value> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-        let certificate = CertificateParams::new([subject.to_owned()])?.signed_by(&key, &self.0)?;
+        let mut request = CertificateParams::new([subject.to_owned()])?;
+        // Python requires it.
+        request.use_authority_key_identifier_extension = true;
+        let certificate = request.signed_by(&key, &self.0)?;
         Ok(json!({ "tls.crt": certificate.pem(), "tls.key": key.serialize_pem() }))
     }
 }

@@ -6,7 +6,7 @@ use mizuya_local_kubernetes::cache_folder;
 use std::path::PathBuf;
 use tokio::process::Command;
 
-const PACKAGES: [&str; 2] = ["redis==6.4.0", "django==5.2.20"];
+const PACKAGES: [&str; 2] = ["redis==8.2.1", "django==6.1.4"];
 
 /// A Python with redis-py and Django in a virtual environment, which is cached for the next run.
 pub async fn python_with_redis() -> Result<PathBuf> {

@@ -1,6 +1,6 @@
 module olricclient
 
-go 1.23.0
+go 1.27.0
 
 require (
 	github.com/olric-data/olric v0.7.3

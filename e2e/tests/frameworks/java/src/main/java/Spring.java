@@ -11,6 +11,7 @@ import org.springframework.context.annotation.Bean;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.data.redis.cache.RedisCacheConfiguration;
 import org.springframework.data.redis.cache.RedisCacheManager;
+import org.springframework.data.redis.cache.RedisCacheWriter;
 import org.springframework.data.redis.connection.lettuce.LettuceConnectionFactory;
 import org.springframework.data.redis.core.RedisTemplate;
 import org.springframework.data.redis.core.StringRedisTemplate;
@@ -37,7 +38,8 @@ public final class Spring extends Check {
     public RedisCacheManager cacheManager(LettuceConnectionFactory connections) {
       var defaults = RedisCacheConfiguration.defaultCacheConfig().entryTtl(Duration.ofMinutes(1));
       var brief = defaults.entryTtl(Duration.ofMillis(300));
-      return RedisCacheManager.builder(connections).cacheDefaults(defaults)
+      var writer = RedisCacheWriter.create(connections, options -> options.immediateWrites());
+      return RedisCacheManager.builder(writer).cacheDefaults(defaults)
           .withInitialCacheConfigurations(Map.of("brief", brief)).build();
     }
 
