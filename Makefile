@@ -229,7 +229,7 @@ kind-check: build ## Test the demo on kind without Docker: builds kind and its n
 	@$(BIN)/local-kubernetes kind-check
 
 ##@ Benchmarks
-.PHONY: bench bench-zones bench-instructions bench-pods bench-transfer bench-isolation bench-size scale
+.PHONY: bench bench-zones bench-instructions bench-pods bench-transfer bench-isolation bench-overload bench-size scale
 
 # PROFILE=ci measures the build of the tests. That tries a benchmark without another build, but its figures mean little.
 ifeq ($(PROFILE), ci)
@@ -282,6 +282,12 @@ bench-transfer: ## Measure how fast data moves between nodes, beside the full sy
 
 bench-isolation: build ## Measure how much slower each level of isolation is than the default, with the test build.
 	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --bench isolation
+
+bench-overload: ## Measure three nodes and Valkey under ten times the slow commands that they can run. FLAGS="--seconds n" (60), PROFILE=ci.
+	@$(BUILD)
+	@$(BUILD_MEASURED_NODE)
+	@ulimit -n 20000; REDIS_SERVER=$$(scripts/conda-program valkey-server) MIZUYA_TEST_NODE="$$(realpath $(MEASURED_NODE))" \
+		scripts/cargo test --quiet $(CI_PROFILE) --workspace --bench overload -- $(FLAGS)
 
 bench-size: install ## Roll, scale, crash, drain and stop three full pods with a release build of the node. MEMORY=limit of the pods (3Gi), ONLY=part of a step's name.
 	@.ci/tools redis-benchmark=redis-tools

@@ -1,0 +1,126 @@
+//! Three nodes and one Valkey under ten times the slow commands that they can run, from impatient clients.
+//!
+//!     make bench-overload
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, TcpStream},
+    thread,
+    time::{Duration, Instant},
+};
+
+use clap::Parser;
+use mizuya_settings::Settings;
+use mizuya_testkit::{Client, Cluster, Redis, Words, workload};
+
+const OVERLOAD: f64 = 10.0;
+const TIMEOUT: Duration = Duration::from_secs(5);
+const KEYS: usize = 3000;
+const MEMBERS: usize = 240_000;
+const GET_EVERY: Duration = Duration::from_millis(10);
+/// Each returns [`MEMBERS`]. They use one slot, so that each server can run only one at a time.
+const COMMANDS: [(&str, &str); 2] = [
+    ("`SINTERCARD`", "SINTERCARD 2 {slow}a {slow}b"),
+    ("script", r#"EVAL "local n = 0 for i = 1, 5000000 do n = n + i end return 240000" 1 {slow}a"#),
+];
+
+#[derive(Parser)]
+struct Arguments {
+    /// How long each load lasts
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Cargo passes this flag
+    #[arg(long, hide = true)]
+    bench: bool,
+}
+
+fn main() {
+    let duration = Duration::from_secs(Arguments::parse().seconds);
+    println!("| command | server | clients | useful time | GET p50 | GET max | GET 2 s later | command 2 s later |");
+    println!("|---|---|--:|--:|--:|--:|--:|--:|");
+    for (name, command) in COMMANDS {
+        let cluster =
+            Cluster::new(3).with(|it| Settings { partitions: 256, max_memory: Some(1 << 30), ..it }).started();
+        let addresses = [1, 2, 3].map(|member| cluster.client_address(member));
+        println!("| {name} | Mizuya | {} |", measure(&addresses, command, duration));
+        drop(cluster);
+        let valkey = Redis::start_with(&["--tcp-backlog", "4096"]);
+        println!("| {name} | Valkey | {} |", measure(&[valkey.address()], command, duration));
+    }
+}
+
+/// Returns the cells of one row.
+fn measure(addresses: &[SocketAddr], command: &str, duration: Duration) -> String {
+    let mut client = Client::connect(addresses[0]);
+    client.socket().set_read_timeout(None).unwrap();
+    fill(&mut client, addresses[0]);
+    let alone = (0..10).map(|_| time(&mut client, command)).min().unwrap();
+    let clients = (OVERLOAD * TIMEOUT.div_duration_f64(alone)) as usize;
+    let mut late = Client::connect(addresses[0]);
+    late.socket().set_read_timeout(None).unwrap();
+    let end = Instant::now() + duration;
+    thread::scope(|scope| {
+        let reader = scope.spawn(move || read_until(client, end));
+        let crowd = addresses.iter().cycle().take(clients).map(|to| scope.spawn(move || ask_until(*to, command, end)));
+        let replies: u32 = crowd.collect::<Vec<_>>().into_iter().map(|client| client.join().unwrap()).sum();
+        thread::sleep((end + Duration::from_secs(2)).saturating_duration_since(Instant::now()));
+        let [get, slow] = ["GET key-0", command].map(|command| time(&mut late, command));
+        let mut waits = reader.join().unwrap();
+        waits.sort();
+        assert_eq!(workload::count(late, 0..KEYS), KEYS);
+        let useful = 100.0 * (alone * replies).div_duration_f64(duration);
+        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        format!("{clients} | {useful:.0} % | {median:.1?} | {longest:.1?} | {get:.1?} | {slow:.0?}, alone {alone:.0?}")
+    })
+}
+
+fn fill(client: &mut Client, address: SocketAddr) {
+    workload::fill(Client::connect(address), 0..KEYS);
+    for key in ["{slow}a", "{slow}b"] {
+        for first in (0..MEMBERS).step_by(1000) {
+            let members = (first..first + 1000).map(|member| format!("member-{member}"));
+            let command: Words = ["SADD", key].map(str::to_owned).into_iter().chain(members).collect();
+            assert_eq!(client.pipeline(&[command])[0].text, ":1000");
+        }
+    }
+}
+
+fn time(client: &mut Client, command: &str) -> Duration {
+    let began = Instant::now();
+    let reply = client.ask_text(command);
+    assert!(!reply.starts_with('-'), "{command}: {reply}");
+    began.elapsed()
+}
+
+/// Returns how long each `GET` has taken.
+fn read_until(mut client: Client, end: Instant) -> Vec<Duration> {
+    let mut waits = Vec::new();
+    while Instant::now() < end {
+        thread::sleep(GET_EVERY);
+        waits.push(time(&mut client, &format!("GET key-{}", waits.len() % KEYS)));
+    }
+    waits
+}
+
+/// Repeats a command, on a new connection after each timeout. Returns the number of results that came in time.
+fn ask_until(address: SocketAddr, command: &str, end: Instant) -> u32 {
+    let timeout =
+        || end.checked_duration_since(Instant::now()).map(|left| left.min(TIMEOUT) + Duration::from_micros(1));
+    let request = format!("{command}\r\n");
+    let mut results = 0;
+    while let Some(left) = timeout() {
+        let Ok(socket) = TcpStream::connect_timeout(&address, left) else { continue };
+        let mut replies = BufReader::new(&socket).lines();
+        while let Some(left) = timeout() {
+            socket.set_read_timeout(Some(left)).unwrap();
+            (&socket).write_all(request.as_bytes()).unwrap();
+            let Some(Ok(reply)) = replies.next() else { break };
+            let is_result = reply == format!(":{MEMBERS}");
+            assert!(is_result || reply.starts_with("-OVERLOADED"), "{reply}");
+            results += u32::from(is_result);
+        }
+    }
+    results
+}
