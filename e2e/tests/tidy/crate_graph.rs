@@ -20,7 +20,15 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("node/session/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster"]),
     (
         "node/simulation/Cargo.toml",
-        &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-cluster", "mizuya-session"],
+        &[
+            "mizuya-limits",
+            "mizuya-wire",
+            "mizuya-settings",
+            "mizuya-store",
+            "mizuya-script",
+            "mizuya-cluster",
+            "mizuya-session",
+        ],
     ),
     ("node/testkit/Cargo.toml", &["mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     ("node/http-port/Cargo.toml", &[]),
@@ -31,7 +39,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "node/postgres/loader/Cargo.toml",
-        &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-postgres"],
+        &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-store", "mizuya-postgres"],
     ),
     ("node/http-cache/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-pki"]),
     (
@@ -51,7 +59,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "mizuya-http-port",
         ],
     ),
-    ("node/library/Cargo.toml", &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-node"]),
+    (
+        "node/library/Cargo.toml",
+        &["mizuya-limits", "mizuya-wire", "mizuya-settings", "mizuya-pki", "mizuya-store", "mizuya-node"],
+    ),
     (
         "node/fuzz/Cargo.toml",
         &["mizuya-wire", "mizuya-settings", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node", TESTKIT],

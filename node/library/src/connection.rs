@@ -14,7 +14,6 @@ use redis::{
     AsyncConnectionConfig, Client, Cmd, IntoConnectionInfo, ProtocolVersion, RedisError, RedisResult, Value,
     aio::MultiplexedConnection, cmd, io::tcp::TcpSettings,
 };
-use rustls::crypto::ring;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
@@ -124,9 +123,7 @@ impl ChangedKeys {
 impl Connection {
     /// Validates the addresses without connecting. [`Connection::stay_connected`] connects.
     pub(crate) fn new(settings: &Settings) -> RedisResult<Self> {
-        // `redis` uses the process's default provider. This fails if the program has installed one, which is fine.
-        #[expect(deprecated, reason = "the post-quantum provider, aws-lc, is excluded in deny.toml")]
-        let _ = ring::default_provider().install_default();
+        mizuya_pki::tls::install_provider();
         let tcp = TcpSettings::default().set_nodelay(true);
         #[cfg(target_os = "linux")]
         let tcp = tcp.set_user_timeout(USER_TIMEOUT);

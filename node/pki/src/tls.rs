@@ -67,12 +67,10 @@ pub fn unverified_client() -> Result<ClientConfig, Error> {
 /// Returns the crypto provider that all configurations use.
 #[expect(deprecated, reason = "the post-quantum provider, aws-lc, is excluded in deny.toml")]
 pub fn provider() -> Arc<CryptoProvider> {
-    // The default begins with P-384, for which ring needs ten times as long.
-    let kx_groups = vec![ring::kx_group::X25519, ring::kx_group::SECP256R1, ring::kx_group::SECP384R1];
-    Arc::new(CryptoProvider { kx_groups, ..ring::default_provider() })
+    Arc::new(ring::default_provider())
 }
 
-/// Makes [`provider`] the default of the process, which the client of Kubernetes uses, unless there is one.
+/// Makes [`provider`] the default of the process, unless there is one. The Kubernetes and Redis clients use it.
 pub fn install_provider() {
     let _ = Arc::unwrap_or_clone(provider()).install_default();
 }

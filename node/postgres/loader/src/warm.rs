@@ -91,9 +91,7 @@ struct OtherCache {
 impl OtherCache {
     /// Returns `None`, and logs why, if the address is unusable.
     fn new(name: &str, address: &[u8], authorities: Option<&Vec<u8>>) -> Option<Self> {
-        // `redis` uses the process's default crypto provider. This fails only if one is already installed.
-        #[expect(deprecated, reason = "the post-quantum provider, aws-lc, is excluded in deny.toml")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        mizuya_pki::tls::install_provider();
         let client = mizuya_text::decode_lossy(address).trim().into_connection_info().and_then(|info| {
             if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
                 let root_cert = authorities.map(|pem| mizuya_text::decode_lossy(pem).into_owned().into_bytes());
