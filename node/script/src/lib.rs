@@ -13,9 +13,10 @@
 //! | [`patterns`] | `string.find` and its relatives |
 //! | [`suspendable`] | scripts that wait for other nodes |
 //! | [`unused_replies`] | the commands that such a script needn't wait for |
-//! | [`limits`] | time and memory limits |
+//! | [`limits`], [`clock`] | time and memory limits |
 
 mod bits;
+mod clock;
 mod commands;
 mod json;
 mod limits;
@@ -71,6 +72,13 @@ pub fn sha(text: &[u8]) -> String {
     let digits = Sha1::digest(text).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
     name.extend(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
     name
+}
+
+/// Makes the time of this thread's later scripts depend only on what they execute. For simulations.
+pub fn simulate_time() {
+    // An interpreter that has compiled a script before takes fewer steps.
+    IDLE.with_borrow_mut(Vec::clear);
+    clock::simulate();
 }
 
 /// One call of a script.

@@ -11,12 +11,13 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use mizuya_store::resp::{Declined, Reply};
 use mlua::{HookTriggers, Lua, VmState};
-use nix::time::ClockId;
+
+use crate::clock::{self, cpu_time};
 
 /// Instructions between two checks. Few, because one instruction can take milliseconds: `a < b` compares strings of any
 /// length.
@@ -86,11 +87,11 @@ pub(crate) struct Watch {
     /// The thread's CPU time when the script began or was resumed. `None` until the script has run for [`SHORT`].
     cpu_before: Cell<Option<Duration>>,
     /// When the script began or was resumed.
-    started: Cell<Option<Instant>>,
+    started: Cell<Option<Duration>>,
     /// CPU time before the script was last suspended.
     pub(crate) used_before: Cell<Duration>,
     /// Before this time, `check` returns early without reading the CPU clock.
-    next_check: Cell<Option<Instant>>,
+    next_check: Cell<Option<Duration>>,
     /// Why the script is being aborted, even if it catches the error.
     stopped: RefCell<Option<Reply>>,
     /// It is aborted for its memory limit.
@@ -114,7 +115,7 @@ impl Watch {
         if self.is_over() {
             return Err(ended());
         }
-        if self.next_check.get().is_none_or(|next| Instant::now() < next) {
+        if self.next_check.get().is_none_or(|next| clock::now() < next) {
             return Ok(());
         }
         let Limits { time, overtime_until, .. } = self.limits.get();
@@ -130,7 +131,7 @@ impl Watch {
         if used >= time / 10 && wall >= time && self.interrupt.borrow().as_ref().is_some_and(Interrupt::is_requested) {
             return Err(self.stop(Declined::NotNow.reply()));
         }
-        self.next_check.set(Some(Instant::now() + SHORT));
+        self.next_check.set(Some(clock::now() + SHORT));
         Ok(())
     }
 
@@ -170,7 +171,7 @@ impl Watch {
 
     /// Returns the time since the script began or was resumed.
     pub(crate) fn wall_time(&self) -> Duration {
-        self.started.get().map_or(Duration::ZERO, |started| started.elapsed())
+        self.started.get().map_or(Duration::ZERO, |started| clock::now().saturating_sub(started))
     }
 
     /// Returns the script's CPU time so far. Wall time stands in for the first millisecond after a start or resume.
@@ -193,7 +194,7 @@ impl Watch {
     }
 
     fn start_clock(&self) {
-        let now = Instant::now();
+        let now = clock::now();
         self.started.set(Some(now));
         self.next_check.set(Some(now + SHORT));
     }
@@ -252,9 +253,4 @@ impl Watch {
 
 fn ended() -> mlua::Error {
     mlua::Error::runtime("the script was aborted")
-}
-
-/// Returns this thread's CPU time.
-fn cpu_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or_default(Duration::from)
 }

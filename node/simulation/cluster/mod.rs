@@ -80,6 +80,7 @@ fn compressing_maps() -> Vec<MapSettings> {
 impl Cluster {
     /// Creates a cluster whose nodes start when the simulation first runs.
     pub(crate) fn new(fault_model: FaultModel, spec: ClusterSpec, rng: StdRng, trace: Trace) -> Self {
+        mizuya_script::simulate_time();
         let mut cluster = Self {
             spec,
             fault_model,
