@@ -39,7 +39,8 @@ const MAX_CLOSING_BYTES: usize = BUDGET / 4;
 
 /// So many logins fit into the budget. With TLS, one is usually charged 10 to 20 KiB.
 const MAX_LOGINS: usize = 800;
-/// An older connection no longer counts as a login in progress, or idle ones would stop the port.
+/// A connection counts as a login in progress for this long, or idle ones would stop the port. The time restarts when
+/// the one before it logs in: a queue that advances is not idle, however long it is.
 const LOGIN_TIME: Duration = Duration::from_secs(3);
 const ACCEPT_RETRY: Duration = Duration::from_millis(5);
 
@@ -87,7 +88,7 @@ struct Ledger {
     closing_bytes: usize,
     /// The connections that wait for `closing_bytes` to fall.
     paused: Vec<Waker>,
-    /// When each ordinary connection to the client port was accepted, by its number.
+    /// When [`LOGIN_TIME`] began for each ordinary connection to the client port, by its number.
     logins: BTreeMap<u64, Instant>,
     next_number: u64,
     closed: u64,
@@ -137,6 +138,16 @@ impl Ticket {
 
     fn count_as_login(&self, now: Instant) {
         self.budget.0.lock().logins.insert(self.rank.number, now);
+    }
+
+    /// Releases the share of a connection that has logged in.
+    fn finish_login(self, now: Instant) {
+        let mut ledger = self.budget.0.lock();
+        if ledger.logins.remove(&self.rank.number).is_some()
+            && let Some((_, began)) = ledger.logins.range_mut(self.rank.number..).next()
+        {
+            *began = now;
+        }
     }
 
     /// Adds to the connection's charge. This may close any connection, including this one.
@@ -265,5 +276,20 @@ mod tests {
         let last = ticket(&budget, CONNECTION_BYTES);
         last.count_as_login(now);
         assert!(!is_accepting(now) && is_accepting(now + LOGIN_TIME));
+    }
+
+    #[test]
+    fn a_queue_of_logins_counts_as_long_as_it_advances_and_later_logins_do_not_prolong_idle_ones() {
+        for (finishes, accepts) in [(0, false), (MAX_LOGINS, true)] {
+            let budget = Arc::<LoginBudget>::default();
+            let now = Instant::now();
+            let mut tickets: Vec<_> = (0..=MAX_LOGINS).map(|_| ticket(&budget, CONNECTION_BYTES)).collect();
+            for ticket in &tickets {
+                ticket.count_as_login(now);
+            }
+            tickets.remove(finishes).finish_login(now + LOGIN_TIME / 2);
+            assert_eq!(budget.0.lock().is_accepting(now + LOGIN_TIME), accepts);
+            assert!(budget.0.lock().is_accepting(now + 2 * LOGIN_TIME));
+        }
     }
 }

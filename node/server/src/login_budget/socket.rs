@@ -55,7 +55,9 @@ impl MeteredSocket {
 
     /// Takes the connection out of the budget.
     pub(crate) fn trust(&mut self) {
-        self.ticket = None;
+        if let Some(ticket) = self.ticket.take() {
+            ticket.finish_login(Instant::now());
+        }
     }
 
     /// Waits for input, and copies it without consuming it.

@@ -8,11 +8,19 @@ use std::{
 };
 
 use futures::future::join_all;
-use mizuya_node::security::Security;
+use mizuya_pki::{CA_CERTIFICATE, tls};
 use mizuya_settings::{Auth, Origin, Settings, Tls};
 use mizuya_testkit::{Client, Network, Process, TIMEOUT, block_on, root::Cgroup, wait_until};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use rustls::{ClientConfig, pki_types::ServerName};
+use rustls::{
+    ClientConfig, RootCertStore,
+    client::Resumption,
+    crypto::{
+        CryptoProvider,
+        ring::kx_group::{SECP384R1, X25519},
+    },
+    pki_types::{CertificateDer, ServerName, pem::PemObject},
+};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::timeout,
@@ -37,8 +45,15 @@ fn settings(network: &Network) -> Settings {
     Settings { auth, tls, ..network.settings(1, 1) }
 }
 
+/// Begins with X25519, as the clients of OpenSSL, Go and Java do.
 fn client_tls(network: &Network) -> Arc<ClientConfig> {
-    Security::load(&network.settings(1, 1)).unwrap().secrets().unwrap().client.clone()
+    let provider = CryptoProvider { kx_groups: vec![X25519, SECP384R1], ..Arc::unwrap_or_clone(tls::provider()) };
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(network.folder().join(CA_CERTIFICATE)).unwrap()).unwrap();
+    let builder = ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions().unwrap();
+    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+    config.resumption = Resumption::disabled();
+    Arc::new(config)
 }
 
 async fn log_in_with_tls(address: SocketAddr, tls: Arc<ClientConfig>) -> io::Result<TlsClient> {
@@ -80,18 +95,21 @@ fn stall(address: SocketAddr, count: usize, request: &[u8]) -> Vec<TcpStream> {
     (0..count).map(open).collect()
 }
 
-#[tokio::test]
-async fn thousands_of_clients_log_in_with_tls_at_once() {
-    const CLIENTS: usize = 3000;
-    let network = Network::default();
-    let _node = Process::start(&settings(&network));
+async fn log_in_at_once(network: &Network, count: usize) {
     network.until_ready(1);
-    let tls = client_tls(&network);
-    let clients = join_all((0..CLIENTS).map(|_| tokio::spawn(log_in_with_tls(network.client_address(1), tls.clone()))));
-    let clients = timeout(2 * TIMEOUT, clients).await.unwrap();
+    let tls = client_tls(network);
+    let clients = join_all((0..count).map(|_| tokio::spawn(log_in_with_tls(network.client_address(1), tls.clone()))));
+    let clients = timeout(4 * TIMEOUT, clients).await.unwrap();
     let errors: Vec<_> = clients.iter().filter_map(|client| client.as_ref().unwrap().as_ref().err()).collect();
     assert!(errors.is_empty(), "{} logins failed: {}", errors.len(), errors[0]);
     assert_eq!(network.metric(1, CLOSED), Some(0));
+}
+
+#[tokio::test]
+async fn thousands_of_clients_log_in_with_tls_at_once() {
+    let network = Network::default();
+    let _node = Process::start(&settings(&network));
+    log_in_at_once(&network, 3000).await;
 }
 
 #[test]
@@ -123,9 +141,19 @@ fn the_ports_share_the_budget_and_it_closes_neither_logged_in_nor_idle_clients_f
     wait_until("the budget is free", || network.metric(1, BYTES), |bytes| *bytes == Some(0));
 }
 
-/// The kernel kills a node that exceeds its limit.
+/// The kernel kills a node that exceeds its memory limit.
 mod as_root {
     use super::*;
+
+    /// The logins take several times as long as a client may stay silent.
+    #[tokio::test]
+    #[ignore = "needs root"]
+    async fn a_node_with_a_tenth_of_a_cpu_lets_thousands_of_clients_log_in_with_tls() {
+        let network = Network::default();
+        let cgroup = Cgroup::with_cpu_limit(100);
+        let _node = cgroup.start(&settings(&network));
+        log_in_at_once(&network, 2000).await;
+    }
 
     /// Fills a node with a limit of 256 MiB, and stalls `count` connections to one of its ports.
     fn survives(port: fn(&Network, u8) -> SocketAddr, count: usize, request: &[u8]) {

@@ -11,13 +11,18 @@ use std::{
     time::Duration,
 };
 
-use futures::poll;
+use futures::{pending, poll};
 use mizuya_pki::{
     CERTIFICATE, Certificate, Files, file,
     tls::{self, ClientCertificates},
 };
 use rustls::{ServerConfig, server::Acceptor};
-use tokio::{io::AsyncWriteExt, sync::Semaphore, task::yield_now, time::timeout};
+use tokio::{
+    io::AsyncWriteExt,
+    sync::Semaphore,
+    task::yield_now,
+    time::{Instant, timeout, timeout_at},
+};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
 use crate::{
@@ -27,13 +32,15 @@ use crate::{
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
-/// Timeout for a connection's first byte, and again for the handshake. Only plaintext clients may stay silent for
-/// longer.
+/// Timeout for a connection's first byte, and again for the handshake, without its waits for a [`TURN`]. Only plaintext
+/// clients may stay silent for longer.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// The permit to compute a handshake's keys on this thread.
+    /// The permit to compute a step of a handshake on this thread.
     static TURN: Arc<Semaphore> = Arc::new(Semaphore::new(1));
+    /// The permit to queue for a handshake's first turn, so that those that have begun finish before a crowd begins.
+    static FIRST_STEP: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
 /// Counts the clients that got no connection. Port checks, which send nothing, don't count.
@@ -74,8 +81,7 @@ impl Tls {
         let is_silent = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.unwrap_or(Ok(0))? == 0;
         if !is_silent && first[0] == HANDSHAKE {
             // Boxed, because the connection's future would otherwise keep this call's memory until it closes.
-            let secured = Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake(stream, self.config.clone()))).await;
-            let secured = secured.map_err(io::Error::from).flatten();
+            let secured = Box::pin(handshake(stream, self.config.clone())).await;
             failures.handshakes.fetch_add(u64::from(secured.is_err()), Ordering::Relaxed);
             return Ok(Stream::Tls(Box::new(secured?)));
         }
@@ -88,17 +94,28 @@ impl Tls {
     }
 }
 
-/// Performs the TLS handshake. The key exchange costs as much CPU time as a hundred commands, so each thread computes
-/// one at a time, and serves other clients in between.
+/// Performs the TLS handshake. The key exchange costs as much CPU time as hundreds of commands, so each thread computes
+/// one step at a time, and serves other clients in between. Any step may be that one: most clients begin with another
+/// curve than rustls prefers, and are asked to start over.
 async fn handshake(mut stream: MeteredSocket, config: Arc<ServerConfig>) -> io::Result<TlsStream<MeteredSocket>> {
     stream.charge(TLS_BYTES);
-    let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-    let turn = TURN.with(Arc::clone).acquire_owned().await;
+    let mut deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+    let hello = timeout_at(deadline, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
     let mut accepted = hello.into_stream(config);
-    if let Poll::Ready(result) = poll!(&mut accepted) {
-        return result;
+    let mut queued = Instant::now();
+    let mut first_step = Some(FIRST_STEP.with(Arc::clone).acquire_owned().await);
+    while queued < deadline {
+        let turn = TURN.with(Arc::clone).acquire_owned().await;
+        drop(first_step.take());
+        yield_now().await;
+        if let Poll::Ready(result) = poll!(&mut accepted) {
+            return result;
+        }
+        drop(turn);
+        deadline += queued.elapsed();
+        // The socket or the timer wakes the task.
+        let _ = timeout_at(deadline, async { pending!() }).await;
+        queued = Instant::now();
     }
-    yield_now().await;
-    drop(turn);
-    accepted.await
+    Err(io::ErrorKind::TimedOut.into())
 }
