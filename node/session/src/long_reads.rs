@@ -26,9 +26,8 @@ pub(crate) const MODEST_VALUES: usize = 128;
 /// The long reads of all connections.
 #[derive(Default)]
 pub(crate) struct LongReads {
-    /// The sums of the readers' fields.
+    /// The sum of the readers' reservations.
     held: AtomicUsize,
-    promised: AtomicUsize,
     /// The waiting connections, by ticket.
     line: Mutex<BTreeMap<u64, Waker>>,
     has_line: AtomicBool,
@@ -46,10 +45,11 @@ impl LongReads {
         self.has_line() && now >= Millis(self.advanced.load(Relaxed)) + Shedding::STALL
     }
 
-    /// Whether there is memory for one more read. The replies may always take `least` bytes, because the room may be
-    /// full of the commands that wait.
+    /// Whether there is memory for one more read. The replies may take half of the free room, because their bytes
+    /// move from node to node, and the pages that they leave are not free at once. They may always take `least` bytes,
+    /// because the room may be full of the commands that wait.
     fn fits(&self, room: &Room, least: usize) -> bool {
-        self.promised.load(Relaxed) < room.free() || self.held.load(Relaxed) < least
+        self.held.load(Relaxed) < (room.free() / 2).max(least)
     }
 }
 
@@ -58,8 +58,6 @@ pub(crate) struct LongReader {
     all: Arc<LongReads>,
     /// The bytes that the connection's unsent replies have copied, or may still copy.
     held: usize,
-    /// The part of `held` that this node has not allocated, so that its room doesn't count it.
-    promised: usize,
     ticket: Option<u64>,
     /// The connection has asked for its turn since [`LongReader::begin_round`].
     has_asked: bool,
@@ -67,16 +65,15 @@ pub(crate) struct LongReader {
 
 impl LongReader {
     pub(crate) fn new(all: &Arc<LongReads>) -> Self {
-        Self { all: all.clone(), held: 0, promised: 0, ticket: None, has_asked: false }
+        Self { all: all.clone(), held: 0, ticket: None, has_asked: false }
     }
 
     /// Takes the reservation along to other reads, and leaves the former line.
     pub(crate) fn move_to(&mut self, all: &Arc<LongReads>) {
         if !Arc::ptr_eq(&self.all, all) {
-            let (held, promised) = (self.held, self.promised);
+            let held = self.held;
             *self = Self::new(all);
             self.reserve(held);
-            self.lower(held, promised);
         }
     }
 
@@ -139,39 +136,29 @@ impl LongReader {
         self.held
     }
 
-    pub(crate) fn promised(&self) -> usize {
-        self.promised
-    }
-
     pub(crate) fn reserve(&mut self, bytes: usize) {
         self.held += bytes;
-        self.promised += bytes;
         self.all.held.fetch_add(bytes, Relaxed);
-        self.all.promised.fetch_add(bytes, Relaxed);
     }
 
     /// Lowers the reservation to the replies that are left, once their sizes are known.
     pub(crate) fn follow(&mut self, queue: &ReplyQueue) {
         if queue.awaited().is_empty() {
-            self.lower(queue.remote_bytes() + queue.partial_bytes + queue.unread_bytes(), queue.remote_bytes());
+            self.lower(queue.remote_bytes() + queue.partial_bytes + queue.unread_bytes());
         }
     }
 
-    fn lower(&mut self, held: usize, promised: usize) {
-        for (own, sum, most) in
-            [(&mut self.held, &self.all.held, held), (&mut self.promised, &self.all.promised, promised)]
-        {
-            if *own > most {
-                sum.fetch_sub(*own - most, Relaxed);
-                *own = most;
-            }
+    fn lower(&mut self, most: usize) {
+        if self.held > most {
+            self.all.held.fetch_sub(self.held - most, Relaxed);
+            self.held = most;
         }
     }
 }
 
 impl Drop for LongReader {
     fn drop(&mut self) {
-        self.lower(0, 0);
+        self.lower(0);
         self.leave_line();
     }
 }

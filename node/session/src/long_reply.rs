@@ -5,6 +5,7 @@ use std::vec;
 use bytes::{Buf, BytesMut};
 use mizuya_store::{
     commands::{ReplyMerge, ResponsePolicy},
+    entries::MIN_SHARED_VALUE,
     mutant,
     resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Transcoder, ValueWriter},
 };
@@ -47,6 +48,10 @@ pub(crate) struct RemoteReply {
     /// Bytes that were requested and have not arrived.
     under_way: u64,
     received: BytesMut,
+    /// Bytes that have left `received`, whose buffer may still have their memory.
+    passed_on: usize,
+    /// The values that are not written completely.
+    values_left: usize,
     transcoder: Transcoder,
     /// The list's header has not arrived yet.
     has_list_header: bool,
@@ -67,16 +72,31 @@ impl RemoteReply {
         let before = self.received.len();
         let is_complete = self.transcoder.pass_on(&mut self.received, protocol, out);
         self.is_in_value = !is_complete && (self.is_in_value || self.received.len() < before);
+        self.passed_on += before - self.received.len();
+        if is_complete {
+            self.values_left -= 1;
+            // A list has hundreds of parts, and this one's next turn may be far off.
+            if self.passed_on > self.received.len() {
+                self.received = BytesMut::from(&self.received[..]);
+                self.passed_on = 0;
+            }
+        }
         is_complete
     }
 
     /// Returns the next fetch of up to `window` bytes and marks it as in flight, so that data arrives while the client
     /// reads. Returns `None` if a fetch is in flight or nothing is left.
+    ///
+    /// Later values wait here for those of other parts, so each may take only what its read has reserved.
     fn wants(&mut self, window: u64) -> Option<WriteProgress> {
         if self.to_fetch == 0 || self.under_way > 0 {
             return None;
         }
-        let bytes = self.to_fetch.min(window);
+        let most = match self.values_left {
+            ..=1 => window,
+            values => window.min((self.transcoder.missing_bytes() + values * MIN_SHARED_VALUE) as u64),
+        };
+        let bytes = self.to_fetch.min(most);
         self.to_fetch -= bytes;
         self.under_way = bytes;
         Some(WriteProgress::Fetch { id: self.id, bytes })
@@ -135,12 +155,21 @@ impl LongReply {
             PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
             PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..*remote })),
         };
-        let parts = parts.into_iter().map(source).collect::<Result<_, _>>()?;
+        let mut parts: Vec<_> = parts.into_iter().map(source).collect::<Result<_, _>>()?;
+        for part in &order {
+            if let Source::Remote(remote) = &mut parts[*part] {
+                remote.values_left += 1;
+            }
+        }
         Ok(Self { parts, order, is_list, written: 0, is_begun })
     }
 
+    /// Returns the bytes of the remote parts that are not written yet, whether or not they have been fetched.
     pub(crate) fn remote_bytes(&self) -> u64 {
-        let remote = |part: &Source| if let Source::Remote(remote) = part { remote.to_fetch } else { 0 };
+        let remote = |part: &Source| match part {
+            Source::Remote(remote) => remote.to_fetch + remote.under_way + remote.received.len() as u64,
+            Source::Here(_) | Source::Failed(_) => 0,
+        };
         self.parts.iter().map(remote).sum()
     }
 
@@ -294,6 +323,28 @@ mod tests {
             let reply = LongReply::new(parts, merge).unwrap();
             let expected = format!("*5\r\n$1\r\na\r\n$1\r\nb\r\n{nil}$100\r\n{}\r\n$0\r\n\r\n", "d".repeat(100));
             assert_eq!(read(reply, &[one, two], protocol, 3).0, expected);
+        }
+    }
+
+    #[test]
+    fn a_part_that_waits_for_its_turn_keeps_only_what_was_reserved_for_its_later_values() {
+        const WINDOW: usize = 256 << 10;
+        let value = Reply::Bulk(Bytes::from(vec![b'x'; 100_000]));
+        for values in [1, 2, 3] {
+            let (part, (_, mut rest)) = remote(1, &Reply::Array(vec![value.clone(); values]));
+            let order = [&[0, 1][..], &vec![0; values - 1]].concat();
+            let mut reply = LongReply::new([part, PartReply::remote(2, 100)], list(&order)).unwrap();
+            let mut out = OutputBuffer::default();
+            while let WriteProgress::Fetch { id: 1, bytes } =
+                reply.write(Protocol::Resp2, ReplyScope::Request, &mut out, WINDOW)
+            {
+                reply.receive(1, &rest.split_to(bytes as usize));
+            }
+            assert!(out.remaining() > 100_000);
+            drop(out);
+            let received = &mut reply.remote(1).unwrap().received;
+            received.clear();
+            assert!(!received.try_reclaim(values * MIN_SHARED_VALUE + 1), "{values} values");
         }
     }
 

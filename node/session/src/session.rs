@@ -257,8 +257,8 @@ impl Session {
             commands = SMALL_COMMAND;
         }
         commands += self.parser.allocated_bytes();
-        let promised = self.outbox.long_reader.as_ref().map_or(0, |reader| reader.promised());
-        let elsewhere = self.outbox.queue.remote_bytes().min(promised);
+        let reserved = self.outbox.long_reader.as_ref().map_or(0, |reader| reader.held());
+        let elsewhere = self.outbox.queue.remote_bytes().min(reserved);
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
         let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0;

@@ -83,6 +83,27 @@ mod as_root {
         assert!(most < 256 << 20);
     }
 
+    /// Each value is a part of its own, which the client's node fetches from another.
+    #[test]
+    #[ignore = "needs root"]
+    fn full_nodes_keep_their_keys_and_their_readers_through_a_burst_of_lists_of_long_values() {
+        const VALUES: usize = 150;
+        let pods = Pods::three_full();
+        let mut observer = pods.network.client(1);
+        write(&mut observer, &["SET", "source"], 0..VALUES, 20_000);
+        let mut count_keys = || observer.ask_text("DBSIZE")[1..].parse::<usize>().unwrap();
+        let before = count_keys();
+        let keys = (0..VALUES).map(|key| format!("source:{key}"));
+        let mget: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys).collect();
+        crowd(&pods, 180, |_, mut client| {
+            let values = client.pipeline(std::slice::from_ref(&mget)).remove(0).items;
+            assert_eq!(values.iter().filter(|value| value.text.starts_with("$20000")).count(), VALUES);
+        });
+        pods.assert_alive();
+        let after = count_keys();
+        assert!(after >= before / 100 * 99, "{after} of {before} keys are left");
+    }
+
     #[test]
     #[ignore = "needs root"]
     fn full_nodes_survive_each_way_of_writing_the_longest_values() {

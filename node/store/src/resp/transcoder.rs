@@ -40,6 +40,11 @@ impl Transcoder {
         }
     }
 
+    /// Returns the bytes that the current string still lacks, or 0 before its length is known.
+    pub fn missing_bytes(&self) -> usize {
+        self.string_left
+    }
+
     fn begin_item(&mut self, line: &[u8], protocol: Protocol, out: &mut impl Sink) {
         if let Some((kind, left)) = self.open.last_mut() {
             if *kind == Aggregate::Pairs && left.is_multiple_of(2) {
