@@ -12,7 +12,7 @@
 
 use std::sync::{
     OnceLock,
-    atomic::{AtomicIsize, AtomicUsize, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed},
 };
 
 use crate::{Pool, Reservation};
@@ -54,11 +54,13 @@ pub struct Allowance {
     pub begun_work: i64,
     /// The resident size, not a growth, up to which a [claim](Room::claim) may take the process.
     pub ceiling: usize,
+    /// See [`Room::stops_writes`].
+    pub stops_writes: bool,
 }
 
 impl Allowance {
-    pub const NONE: Self = Self { new_work: 0, begun_work: 0, ceiling: 0 };
-    pub const UNLIMITED: Self = Self { new_work: i64::MAX, begun_work: i64::MAX, ceiling: usize::MAX };
+    pub const NONE: Self = Self { new_work: 0, begun_work: 0, ceiling: 0, stops_writes: false };
+    pub const UNLIMITED: Self = Self { new_work: i64::MAX, begun_work: i64::MAX, ceiling: usize::MAX, ..Self::NONE };
 }
 
 /// The growth at which a node holds work back.
@@ -66,6 +68,7 @@ pub struct Room {
     full_at: AtomicIsize,
     exhausted_at: AtomicIsize,
     ceiling: AtomicUsize,
+    stops_writes: AtomicBool,
     claims: Pool,
     largest_claim: AtomicUsize,
     resident: OnceLock<fn() -> u64>,
@@ -90,6 +93,7 @@ impl Default for Room {
             full_at,
             exhausted_at,
             ceiling: usize::MAX.into(),
+            stops_writes: false.into(),
             claims: Pool::default(),
             largest_claim: 0.into(),
             resident: OnceLock::new(),
@@ -102,6 +106,7 @@ impl Room {
         self.full_at.store(allowance.new_work as isize, Relaxed);
         self.exhausted_at.store(allowance.begun_work as isize, Relaxed);
         self.ceiling.store(allowance.ceiling, Relaxed);
+        self.stops_writes.store(allowance.stops_writes, Relaxed);
     }
 
     /// Sets how a claim reads the resident size. The last measurement would miss a block that was being written.
@@ -160,6 +165,13 @@ impl Room {
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         GROWTH.load(Relaxed) >= self.exhausted_at.load(Relaxed)
+    }
+
+    /// Whether a primary has to wait before it stores anything. A write that evicts as much as it adds can still grow
+    /// the process, because the evicted blocks may have another size.
+    #[inline]
+    pub fn stops_writes(&self) -> bool {
+        self.stops_writes.load(Relaxed)
     }
 }
 

@@ -154,12 +154,13 @@ impl ClientMemory {
         self.in_flight.resize((limit / MIN_SHARED_VALUE).min(MAX_REQUESTS) * REQUEST_CHARGE, 0);
     }
 
-    /// Returns the bytes of unread replies and long commands, which are never lasting.
-    pub fn bytes_in_transit(&self) -> usize {
-        self.reply_bytes() + self.in_transit.reserved()
+    /// Returns the bytes of the long commands that are arriving or unanswered.
+    pub fn command_bytes(&self) -> usize {
+        self.in_transit.reserved()
     }
 
-    fn reply_bytes(&self) -> usize {
+    /// Returns the bytes of unread replies.
+    pub fn reply_bytes(&self) -> usize {
         self.replies.bytes.load(Ordering::Relaxed)
     }
 

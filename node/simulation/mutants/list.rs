@@ -468,6 +468,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "unawaited_write_is_refused",
         "scenarios::overload::slow_writes_of_clients_that_leave_at_once_run_however_long_they_wait",
     ),
+    mutant("writes_go_on_at_the_limit", "scenarios::long_values::at_the_limit_only_the_commands_that_store_wait"),
     mutant(
         "copies_are_not_claimed",
         "scenarios::long_values::a_write_whose_copies_do_not_fit_waits_without_any_effect",

@@ -76,6 +76,27 @@ fn a_write_whose_copies_do_not_fit_waits_without_any_effect() {
 }
 
 #[test]
+fn at_the_limit_only_the_commands_that_store_wait() {
+    let writes: [&[&[&str]]; 3] = [
+        &[&["INCR", "{t}count"]],
+        &[&["MULTI"], &["INCR", "{t}count"], &["EXEC"]],
+        &[&["WATCH", "other"], &["MULTI"], &["INCR", "{t}count"], &["EXEC"]],
+    ];
+    for commands in writes {
+        let mut hosts = Hosts::new(1);
+        hosts.cluster.ask(hosts.other, "SET {t}old 1");
+        set_room(&hosts.cluster, hosts.primary, Allowance { stops_writes: true, ..Allowance::UNLIMITED });
+        let socket = hosts.send(commands);
+        hosts.cluster.run_for(300);
+        assert_eq!(hosts.cluster.ask(hosts.other, "DEL {t}old"), Reply::Integer(1));
+        assert_eq!(hosts.cluster.ask(hosts.other, "GET {t}count"), Reply::Nil);
+        set_room(&hosts.cluster, hosts.primary, Allowance::UNLIMITED);
+        assert!(!hosts.cluster.replies(socket, commands.len()).iter().any(Reply::is_error));
+        assert_eq!(hosts.cluster.ask(hosts.other, "INCR {t}count"), Reply::Integer(2));
+    }
+}
+
+#[test]
 fn a_script_is_undone_if_the_value_that_it_stores_does_not_fit() {
     let mut hosts = Hosts::new(2);
     hosts.cluster.ask(hosts.other, "SETRANGE {t}source 1500000 x");

@@ -24,7 +24,7 @@ const GIVE_BELOW: u64 = 333;
 const CUT_ABOVE: u64 = 500;
 /// Above this, work that has begun waits too, and heavy writers are throttled.
 const SLOW_ABOVE: u64 = 733;
-/// Above this, any client that holds memory may be shed.
+/// Above this, any client that holds memory may be shed, and writes wait.
 const DROP_ABOVE: u64 = 867;
 /// A block that was claimed may take the process up to this. The rest is for the kernel's own memory.
 const CLAIMS_UP_TO: u64 = 950;
@@ -83,6 +83,7 @@ pub struct Headroom {
     /// When a block was last claimed, if that was a moment ago.
     last_claim: Option<Millis>,
     in_transit: u64,
+    unread_replies: u64,
 }
 
 /// The progress of a process towards a lower limit.
@@ -111,6 +112,7 @@ impl Headroom {
             had_room: Millis(0),
             last_claim: None,
             in_transit: 0,
+            unread_replies: 0,
         }
     }
 
@@ -207,12 +209,26 @@ impl Headroom {
         if self.is_near_limit(resident) { 0 } else { (self.ceiling().limit - resident) / 2 }
     }
 
+    /// Returns the share of its highest rate that the read throttle may have. It is zero where all writes wait.
+    pub fn read_rate(&self, resident: u64) -> f64 {
+        let range = self.ceiling().at(DROP_ABOVE) - self.ceiling().at(SLOW_ABOVE);
+        (self.left_for_writes(resident) as f64 / range.max(1) as f64).min(1.0)
+    }
+
+    /// Returns by how many bytes writes may still grow the process, which they do if their evictions free no whole
+    /// pages. Only the commands and replies in transit may take it beyond the size at which clients are shed.
+    fn left_for_writes(&self, resident: u64) -> u64 {
+        let most = (self.ceiling().at(DROP_ABOVE) + self.in_transit).min(self.ceiling().at(CLAIMS_UP_TO));
+        most.saturating_sub(resident)
+    }
+
     /// Records the claims, and the bytes of clients' commands and unread replies.
-    pub fn observe_traffic(&mut self, claimed: Claimed, of_clients: u64, now: Millis) {
+    pub fn observe_traffic(&mut self, claimed: Claimed, commands: u64, unread_replies: u64, now: Millis) {
         let is_claimed = claimed.now + claimed.largest > 0;
         self.last_claim = if is_claimed { Some(now) } else { self.last_claim.filter(|at| now < *at + Shedding::STALL) };
         // A long value of the node's own client, and one of a peer.
-        self.in_transit = 2 * claimed.largest + of_clients;
+        self.in_transit = 2 * claimed.largest + commands + unread_replies;
+        self.unread_replies = unread_replies;
     }
 
     /// Records what the process has allocated, of which `accounted` bytes are entries. Call this before the methods
@@ -234,7 +250,14 @@ impl Headroom {
         let least = (ceiling.headroom / LEAST_ROOM) as i64 - self.short_lived.bytes() as i64;
         let begun_work = until(SLOW_ABOVE);
         let new_work = until(CUT_ABOVE).max(least.min(begun_work));
-        Allowance { new_work, begun_work, ceiling: ceiling.at(CLAIMS_UP_TO) as usize }
+        // Otherwise a series of long values would keep the process at the size at which their readers are shed.
+        let for_claims = ceiling.at(CLAIMS_UP_TO).saturating_sub(self.unread_replies).max(ceiling.at(DROP_ABOVE));
+        Allowance {
+            new_work,
+            begun_work,
+            ceiling: for_claims as usize,
+            stops_writes: self.left_for_writes(resident) == 0,
+        }
     }
 
     /// Returns the size above which an OOM kill threatens. Long values that were claimed may come closer to it.
@@ -355,10 +378,20 @@ mod tests {
     fn claimed_blocks_get_no_client_shed() {
         let mut headroom = Headroom::new(LIMIT, MAX);
         let sheds_any = [(0, 0), (50, 100), (0, 1000), (0, 1100)].map(|(largest, now)| {
-            headroom.observe_traffic(Claimed { now: 0, largest }, 0, Millis(now));
+            headroom.observe_traffic(Claimed { now: 0, largest }, 0, 0, Millis(now));
             [980, 990].map(|resident| headroom.shedding(resident, Millis(now)) == Some(Shedding::Any))
         });
         assert_eq!(sheds_any, [[true, true], [false, true], [false, true], [true, true]]);
+    }
+
+    #[test]
+    fn claims_stay_below_the_size_at_which_readers_are_shed() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        let ceilings = [0, 10, 100].map(|unread_replies| {
+            headroom.observe_traffic(Claimed { now: 0, largest: 50 }, 50, unread_replies, Millis(0));
+            headroom.allowance(900).ceiling
+        });
+        assert_eq!((ceilings, headroom.at_limit()), ([985, 975, 961], 985));
     }
 
     #[test]
@@ -444,6 +477,17 @@ mod tests {
         assert_eq!([2, 3].map(|bytes| headroom.is_growth(bytes)), [false, true]);
         let small = Headroom::new(256 << 20, 160 << 20);
         assert_eq!([38, 39].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
+    }
+
+    #[test]
+    fn heavy_writers_slow_down_to_a_halt_and_then_all_writes_wait() {
+        let at = |in_transit, resident| {
+            let mut headroom = Headroom::new(LIMIT, MAX);
+            headroom.observe_traffic(Claimed::default(), in_transit, 0, Millis(0));
+            ((100.0 * headroom.read_rate(resident)) as u8, headroom.allowance(resident).stops_writes)
+        };
+        assert_eq!([920, 950, 961].map(|resident| at(0, resident)), [(100, false), (26, false), (0, true)]);
+        assert_eq!([961, 985].map(|resident| at(100, resident)), [(58, false), (0, true)]);
     }
 
     #[test]

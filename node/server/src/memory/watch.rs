@@ -47,6 +47,8 @@ pub(crate) struct Watch {
     port: Arc<Port>,
     clients: Arc<ClientMemory>,
     cgroups: Cgroups,
+    /// The kernel would kill the process at some size.
+    has_container_limit: bool,
     settings: watch::Receiver<Settings>,
     headroom: Headroom,
     huge_pages: HugePages,
@@ -85,6 +87,7 @@ impl Watch {
             clients: port.memory(),
             port,
             cgroups: Cgroups::open(),
+            has_container_limit: false,
             settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
             huge_pages: HugePages::default(),
@@ -131,9 +134,9 @@ impl Watch {
         // The sockets' buffers hold work back and get clients shed, but never cost entries.
         let charged = resident + self.socket_bytes(resident, now);
         let memory = self.engine.node().memory();
-        let of_clients = || self.clients.bytes_in_transit() + memory.buffered_reply_bytes();
-        let of_clients = if self.headroom.is_short(charged) { of_clients() } else { 0 };
-        self.headroom.observe_traffic(memory.room().measure_claims(), of_clients as u64, now);
+        let traffic = || [self.clients.command_bytes(), self.clients.reply_bytes() + memory.buffered_reply_bytes()];
+        let [commands, replies] = if self.headroom.is_short(charged) { traffic() } else { [0; 2] };
+        self.headroom.observe_traffic(memory.room().measure_claims(), commands as u64, replies as u64, now);
         self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
         self.throttle_clients(charged, of_connections + self.socket_bytes, now);
         self.adjust_budget(resident, now);
@@ -160,6 +163,7 @@ impl Watch {
     fn follow_limits(&mut self, resident: u64, now: Millis) {
         // A failed read must not be taken for a removed limit.
         let Ok(container) = self.cgroups.limit() else { return };
+        self.has_container_limit = container.is_some();
         let settings = self.settings.borrow();
         let max_memory = settings.entries_limit();
         let limits = MemoryLimits::new(max_memory, container.into_iter().chain(settings.memory_limit).min());
@@ -185,9 +189,12 @@ impl Watch {
         let is_near_limit = self.headroom.is_near_limit(resident);
         let allowance = self.headroom.allowance(resident);
         let ceiling = allowance.ceiling.saturating_sub(in_kernel as usize);
-        self.engine.node().memory().room().set(Allowance { ceiling, ..allowance });
+        // Without an OOM kill to avoid, a process that is too large is better than one that stores nothing.
+        let stops_writes = allowance.stops_writes && self.has_container_limit;
+        let rate = if self.has_container_limit { self.headroom.read_rate(resident) } else { 1.0 };
+        self.engine.node().memory().room().set(Allowance { ceiling, stops_writes, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
-        self.throttle.allow(self.headroom.read_allowance(resident));
+        self.throttle.allow(self.headroom.read_allowance(resident), rate);
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,

@@ -197,6 +197,26 @@ mod as_root {
         }
     }
 
+    /// No throttle for large reads applies to these clients.
+    #[test]
+    #[ignore = "needs root"]
+    fn a_node_keeps_its_limit_while_clients_without_pipelines_replace_small_values_with_larger_ones() {
+        let cgroup = Cgroup::with_memory_limit(256);
+        let network = Network::default();
+        let _process = cgroup.start(&single(&network));
+        write(&mut connect(&network), &["SET", "small"], 0..1_500_000, 100);
+        thread::scope(|scope| {
+            for number in 0..30 {
+                let mut client = network.client(1);
+                scope.spawn(move || {
+                    for key in 0..2000 {
+                        write(&mut client, &["SET", &number.to_string()], key..key + 1, 3000);
+                    }
+                });
+            }
+        });
+    }
+
     /// One test, because filling the node takes most of the time.
     #[test]
     #[ignore = "needs root"]

@@ -106,6 +106,9 @@ pub(super) fn execute(
     {
         return Execution::Locked(KeySet::default());
     }
+    if cx.shared.partitions.stops_writes() && command.needs_memory() {
+        return Execution::Locked(KeySet::default());
+    }
     let added = added_by_long_set(routed, cx);
     let growth = command.may_copy_much(args.len()).then_some(command.cost);
     let requirements = Requirements { access: command.access, growth, args, added: added.as_ref() };
