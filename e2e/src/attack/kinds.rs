@@ -398,9 +398,10 @@ async fn write_all(mut client: RawClient, name: &str, keys: Range<usize>, size: 
     const BATCH_SIZE: usize = 1000;
     let value = vec![b'x'; size];
     for first in keys.step_by(BATCH_SIZE) {
-        let writes =
-            (first..first + BATCH_SIZE).flat_map(|key| command(&[b"SET", format!("{name}:{key}").as_bytes(), &value]));
-        client.expect(&writes.collect::<Vec<_>>(), &"+OK\r\n".repeat(BATCH_SIZE)).await?;
+        let set = |key| command(&[b"SET", format!("{name}:{key}").as_bytes(), &value]);
+        // Unoptimized, `flat_map` would take longer for each byte than the pods do.
+        let writes = (first..first + BATCH_SIZE).map(set).collect::<Vec<_>>().concat();
+        client.expect(&writes, &"+OK\r\n".repeat(BATCH_SIZE)).await?;
     }
     Ok(())
 }

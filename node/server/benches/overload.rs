@@ -13,7 +13,7 @@ use std::{
 
 use clap::Parser;
 use mizuya_settings::Settings;
-use mizuya_testkit::{Client, Cluster, Redis, Words, workload};
+use mizuya_testkit::{Client, Cluster, Redis, workload};
 
 const OVERLOAD: f64 = 10.0;
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,7 +55,8 @@ fn main() {
 fn measure(addresses: &[SocketAddr], command: &str, duration: Duration) -> String {
     let mut client = Client::connect(addresses[0]);
     client.socket().set_read_timeout(None).unwrap();
-    fill(&mut client, addresses[0]);
+    workload::fill(Client::connect(addresses[0]), 0..KEYS);
+    workload::create_sets(&mut client, MEMBERS);
     let alone = (0..10).map(|_| time(&mut client, command)).min().unwrap();
     let clients = (OVERLOAD * TIMEOUT.div_duration_f64(alone)) as usize;
     let mut late = Client::connect(addresses[0]);
@@ -71,20 +72,10 @@ fn measure(addresses: &[SocketAddr], command: &str, duration: Duration) -> Strin
         waits.sort();
         assert_eq!(workload::count(late, 0..KEYS), KEYS);
         let useful = 100.0 * (alone * replies).div_duration_f64(duration);
-        let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
+        let median = waits[waits.len() / 2];
+        let longest = waits[waits.len() - 1];
         format!("{clients} | {useful:.0} % | {median:.1?} | {longest:.1?} | {get:.1?} | {slow:.0?}, alone {alone:.0?}")
     })
-}
-
-fn fill(client: &mut Client, address: SocketAddr) {
-    workload::fill(Client::connect(address), 0..KEYS);
-    for key in ["{slow}a", "{slow}b"] {
-        for first in (0..MEMBERS).step_by(1000) {
-            let members = (first..first + 1000).map(|member| format!("member-{member}"));
-            let command: Words = ["SADD", key].map(str::to_owned).into_iter().chain(members).collect();
-            assert_eq!(client.pipeline(&[command])[0].text, ":1000");
-        }
-    }
 }
 
 fn time(client: &mut Client, command: &str) -> Duration {

@@ -4,7 +4,12 @@ use std::ops::Range;
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use crate::{client::Client, network::Network, resp::Answer, wait::wait_until};
+use crate::{
+    client::Client,
+    network::Network,
+    resp::{Answer, Words},
+    wait::wait_until,
+};
 
 /// Commands in a pipeline.
 const PIPELINE: usize = 100;
@@ -14,6 +19,18 @@ const PIPELINE: usize = 100;
 pub fn fill(mut client: Client, numbers: Range<usize>) {
     for number in numbers {
         client.expect(&[(&format!("SET key-{number} value-{number}"), "+OK")]);
+    }
+}
+
+/// Creates the equal sets `{slow}a` and `{slow}b`. `members` is a multiple of 1,000.
+#[track_caller]
+pub fn create_sets(client: &mut Client, members: usize) {
+    for key in ["{slow}a", "{slow}b"] {
+        for first in (0..members).step_by(1000) {
+            let members = (first..first + 1000).map(|member| format!("member-{member}"));
+            let command: Words = ["SADD", key].map(str::to_owned).into_iter().chain(members).collect();
+            assert_eq!(client.pipeline(&[command])[0].text, ":1000");
+        }
     }
 }
 

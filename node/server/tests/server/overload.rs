@@ -2,23 +2,12 @@
 
 use std::thread;
 
-use mizuya_testkit::{Client, Network, Process, Words, parse, root::Cgroup, workload};
+use mizuya_testkit::{Client, Network, Process, parse, root::Cgroup, workload};
 
 const KEYS: usize = 3000;
 const MEMBERS: usize = 100_000;
 /// Takes about 40 ms.
 const SCRIPT: &str = r#"EVAL "local n = 0 for i = 1, 3000000 do n = n + i end return 100000" 1 {slow}a"#;
-
-/// Creates two equal sets in one partition.
-fn create_sets(client: &mut Client) {
-    for key in ["{slow}a", "{slow}b"] {
-        for first in (0..MEMBERS).step_by(1000) {
-            let members = (first..first + 1000).map(|member| format!("member-{member}"));
-            let command: Words = ["SADD", key].map(str::to_owned).into_iter().chain(members).collect();
-            assert_eq!(client.pipeline(&[command])[0].text, ":1000");
-        }
-    }
-}
 
 #[test]
 fn replies_do_not_wait_for_the_slow_commands_behind_them() {
@@ -26,7 +15,7 @@ fn replies_do_not_wait_for_the_slow_commands_behind_them() {
     let _process = Process::start(&network.single());
     network.until_ready(1);
     let mut client = network.client(1);
-    create_sets(&mut client);
+    workload::create_sets(&mut client, MEMBERS);
     let slow = "SINTERCARD 2 {slow}a {slow}b\n".repeat(30);
     client.send_all(&parse(&format!("{slow}SET {{slow}}end 1")));
 
@@ -61,7 +50,7 @@ mod as_root {
         let _processes: Vec<_> = (1..).zip(&cgroups).map(start).collect();
         network.until_settled(1..=3);
         workload::fill(network.client(1), 0..KEYS);
-        create_sets(&mut network.client(1));
+        workload::create_sets(&mut network.client(1), MEMBERS);
         let generations = || network.status(1).members.iter().map(|member| member.generation).collect::<Vec<_>>();
         let before = generations();
 
