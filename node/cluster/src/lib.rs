@@ -265,7 +265,7 @@ impl Node {
             let all = (0..self.config().partitions).map(Partition).map(Event::PartitionChanged);
             all.filter_map(|event| self.events().address(event).event).for_each(|event| event.send(None, effects));
         }
-        self.shared.outboxes.tick(&self.shared.partitions.room, clock, effects);
+        self.shared.outboxes.tick(clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));
         self.relay_events(effects);
         self.interest_fence.advance(&self.shared, effects);

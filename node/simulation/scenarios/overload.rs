@@ -399,12 +399,15 @@ fn a_primary_drops_the_replies_of_a_client_only_if_it_fetches_none_of_them() {
         cluster.send_bytes(socket, format!("GET {key}\nGET {key}\n").as_bytes());
         cluster.run_for(100);
         set_room(&cluster, 1, Allowance::NONE);
-        for _ in 0..20 {
-            cluster.run_for(100);
-            drop(reads.then(|| cluster.read_bytes(socket)));
+        // For some seconds, its fetches may only be late.
+        for (steps, are_kept) in [(10, true), (3, reads)] {
+            for _ in 0..steps {
+                cluster.run_for(500);
+                drop(reads.then(|| cluster.read_bytes(socket)));
+            }
+            cluster.with_sessions(1, |process| _ = process.port.shed_clients(Shedding::Stalled));
+            assert_eq!(cluster.nodes.node(1).unwrap().memory().buffered_reply_bytes() > 3_000_000, are_kept);
         }
-        cluster.with_sessions(1, |process| _ = process.port.shed_clients(Shedding::Stalled));
-        assert_eq!(cluster.nodes.node(1).unwrap().memory().buffered_reply_bytes() > 3_000_000, reads);
     }
 }
 

@@ -80,7 +80,7 @@ pub struct Headroom {
     lasting: RecentMinimum,
     /// When the room has last admitted new work.
     had_room: Millis,
-    /// When a block was last claimed, if that was a moment ago.
+    /// When a block was last claimed or still kept the process above [`DROP_ABOVE`], if that was a moment ago.
     last_claim: Option<Millis>,
     in_transit: u64,
     unread_replies: u64,
@@ -175,7 +175,7 @@ impl Headroom {
 
     /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.
     pub fn defrag_bytes(&self, resident: u64) -> u64 {
-        let room = self.ceiling().at(SLOW_ABOVE).saturating_sub(resident);
+        let room = self.ceiling().at(CLAIMS_UP_TO).saturating_sub(resident);
         (room / 4).min(self.scale.headroom / 10).max(self.step())
     }
 
@@ -238,6 +238,9 @@ impl Headroom {
         if had_room {
             self.had_room = now;
         }
+        if resident > self.ceiling().at(DROP_ABOVE) {
+            self.last_claim = self.last_claim.and(Some(now));
+        }
         let [bytes, lowest] = [allocated.now, allocated.lowest].map(|bytes| bytes - accounted as i64);
         let is_inconclusive = had_room && resident >= self.ceiling().at(GIVE_BELOW);
         self.short_lived.record(Sample { now: bytes, lowest, is_inconclusive, in_transit: self.in_transit }, now);
@@ -284,6 +287,14 @@ impl Headroom {
         // Defragmentation gets some seconds for a moderate excess. That never makes room for more entries.
         let least = kept.saturating_sub(slow - cut).max(kept.min(cut));
         has_lasted.max(least).max(resident.saturating_sub(self.at_limit() - cut))
+    }
+
+    /// Call this after a round of defragmentation. If writes still wait, the process won't grow to cause the next cut,
+    /// and won't shrink without one either.
+    pub fn defragmented(&mut self, resident: u64) {
+        if self.left_for_writes(resident) == 0 {
+            self.cut_at = None;
+        }
     }
 
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
@@ -382,6 +393,29 @@ mod tests {
             [980, 990].map(|resident| headroom.shedding(resident, Millis(now)) == Some(Shedding::Any))
         });
         assert_eq!(sheds_any, [[true, true], [false, true], [false, true], [true, true]]);
+    }
+
+    #[test]
+    fn a_claimed_block_gets_no_client_shed_however_long_it_takes_to_read() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        let sheds_any = [(50, 980, 0), (0, 980, 900), (0, 980, 1800), (0, 900, 2700), (0, 980, 3600)].map(
+            |(largest, resident, now)| {
+                headroom.observe_traffic(Claimed { now: 0, largest }, 0, 0, Millis(now));
+                headroom.observe(resident, Allocated { now: 0, lowest: 0 }, MAX, Millis(now));
+                headroom.shedding(resident, Millis(now)) == Some(Shedding::Any)
+            },
+        );
+        assert_eq!(sheds_any, [false, false, false, false, true]);
+    }
+
+    #[test]
+    fn a_process_whose_writes_wait_is_cut_again_until_defragmentation_helps() {
+        for (resident, expected) in [(950, [600, 600]), (970, [580, 460])] {
+            let mut headroom = Headroom::new(LIMIT, MAX);
+            let first = headroom.budget_for(resident, MAX);
+            headroom.defragmented(resident);
+            assert_eq!([first, headroom.budget_for(resident, first)], expected);
+        }
     }
 
     #[test]

@@ -14,11 +14,9 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use bytes::Buf;
-use mizuya_limits::Room;
 use mizuya_store::{
     clock::Clock,
     commands::{MAX_VALUE_BYTES, transaction::MAX_PROCESSED_BYTES},
@@ -43,8 +41,6 @@ use crate::{
 
 /// Maximum size of a reply that is not sent in pieces. It must fit into a frame.
 const MAX_WHOLE_REPLY: usize = MAX_VALUE_BYTES + MAX_PROCESSED_BYTES + (64 << 10);
-/// How long a client of a peer may fetch none of its replies, while the room is not exhausted.
-const READER_PATIENCE: Duration = Duration::from_secs(6);
 
 /// The outboxes of all other members.
 pub(crate) struct Outboxes {
@@ -275,11 +271,9 @@ impl Outboxes {
     }
 
     /// Times out lost chunks, and wakes the streams that may send chunks.
-    pub(crate) fn tick(&self, room: &Room, clock: Clock, effects: &mut Effects) {
-        // A client also fetches nothing while it waits for a busy member.
-        let patience = if room.is_exhausted() { Shedding::STALL } else { READER_PATIENCE };
+    pub(crate) fn tick(&self, clock: Clock, effects: &mut Effects) {
         let outboxes = self.by_peer.read();
-        outboxes.values().for_each(|outbox| outbox.mark_stalled_readers(clock.now, patience));
+        outboxes.values().for_each(|outbox| outbox.mark_stalled_readers(clock.now));
         let waits = outboxes.iter().filter(|(_, outbox)| {
             outbox.pace(|pace| pace.tick(clock.now));
             outbox.is_building_copies()

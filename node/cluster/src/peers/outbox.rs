@@ -34,6 +34,9 @@ const MAX_RELAYED_BYTES: usize = 8 << 20;
 const TAKEN: usize = 1024;
 /// Maximum bytes of a buffered reply in one message.
 const PIECE_BYTES: usize = 128 << 10;
+/// How long a client of a peer may fetch none of its replies. It may be waiting for a busy member, and its fetch may be
+/// behind long values on the stream.
+const READER_PATIENCE: Duration = Duration::from_secs(6);
 /// Beyond this many, the ids of sent dictionaries are forgotten, and those in use are sent again.
 const MAX_SENT_DICTIONARIES: usize = 4096;
 
@@ -303,12 +306,12 @@ impl Outbox {
         !(inner.messages.is_empty() && inner.replies.is_empty() && inner.buffered.is_empty())
     }
 
-    pub(crate) fn mark_stalled_readers(&self, now: Millis, patience: Duration) {
+    pub(crate) fn mark_stalled_readers(&self, now: Millis) {
         let Inner { buffered, readers, .. } = &mut *self.inner.lock();
         let connections: BTreeSet<u64> = buffered.values().map(|buffered| buffered.connection).collect();
         readers.retain(|connection, _| connections.contains(connection));
         for reader in readers.values_mut() {
-            reader.is_stalled = now >= *reader.idle_since.get_or_insert(now) + patience;
+            reader.is_stalled = now >= *reader.idle_since.get_or_insert(now) + READER_PATIENCE;
         }
     }
 

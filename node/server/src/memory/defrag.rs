@@ -38,6 +38,9 @@ struct Round {
 /// The outcome of a time slice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slice {
+    /// No round has ended.
+    Unfinished,
+    /// A round has found too little waste.
     NothingFreed,
     /// A round has ended, and the allocator has empty pages to return to the kernel.
     PagesFreed,
@@ -61,9 +64,9 @@ impl Defrag {
             self.round = Some(Round::default());
             self.scanned_at = [resident, entries];
         }
-        let Some(round) = &mut self.round else { return Slice::NothingFreed };
+        let Some(round) = &mut self.round else { return Slice::Unfinished };
         if !round.continue_pass(node) {
-            return Slice::NothingFreed;
+            return Slice::Unfinished;
         }
         if round.usage.is_moving() {
             tracing::debug!(moved_kib = round.usage.moved_bytes() >> 10, worked = ?round.worked, "defragmented");
@@ -76,10 +79,10 @@ impl Defrag {
         if is_worth_moving(waste, former_waste, entries) {
             self.former_waste = waste;
             self.scanned_at = [0; 2];
-        } else {
-            self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
-            self.round = None;
+            return Slice::Unfinished;
         }
+        self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
+        self.round = None;
         Slice::NothingFreed
     }
 }

@@ -139,6 +139,9 @@ impl Watch {
         self.headroom.observe_traffic(memory.room().measure_claims(), commands as u64, replies as u64, now);
         self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
         self.throttle_clients(charged, of_connections + self.socket_bytes, now);
+        if slice != Slice::Unfinished && self.has_container_limit {
+            self.headroom.defragmented(resident);
+        }
         self.adjust_budget(resident, now);
         let for_long_reads = || self.clients.are_long_reads_stuck(now).then_some(Shedding::Stalled);
         let shedding = self.headroom.shedding(charged, now).or_else(for_long_reads);
