@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mizuya_limits::{Pool, Reservation};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -39,13 +40,16 @@ const MAX_CLOSING_BYTES: usize = BUDGET / 4;
 
 /// So many logins fit into the budget. With TLS, one is usually charged 10 to 20 KiB.
 const MAX_LOGINS: usize = 800;
-/// A connection counts as a login in progress for this long, or idle ones would stop the port. The time restarts when
-/// the one before it logs in: a queue that advances is not idle, however long it is.
+/// An older connection no longer counts as a login in progress, or idle ones would stop the port.
 const LOGIN_TIME: Duration = Duration::from_secs(3);
 const ACCEPT_RETRY: Duration = Duration::from_millis(5);
 
 #[derive(Default)]
-pub(crate) struct LoginBudget(Mutex<Ledger>);
+pub(crate) struct LoginBudget {
+    ledger: Mutex<Ledger>,
+    /// Counts the logins that wait for the node's CPU. Unlike idle ones, they delay further ones however old they are.
+    queued: Pool,
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LoginCounts {
@@ -56,13 +60,26 @@ pub(crate) struct LoginCounts {
 impl LoginBudget {
     /// Waits until the client port may accept another connection.
     pub(crate) async fn until_accepting(&self) {
-        while !self.0.lock().is_accepting(Instant::now()) {
+        while !self.is_accepting(Instant::now()) {
             sleep(ACCEPT_RETRY).await;
         }
     }
 
+    fn is_accepting(&self, now: Instant) -> bool {
+        let mut ledger = self.ledger.lock();
+        while let Some(oldest) = ledger.logins.first_entry().filter(|login| *login.get() + LOGIN_TIME <= now) {
+            oldest.remove();
+        }
+        ledger.logins.len() + self.queued.reserved() < MAX_LOGINS && ledger.closing_bytes <= MAX_CLOSING_BYTES
+    }
+
+    /// Counts a login as waiting for the node's CPU, until the result is dropped.
+    pub(crate) fn count_queued(&self) -> Reservation {
+        self.queued.count(1)
+    }
+
     pub(crate) fn counts(&self) -> LoginCounts {
-        let ledger = self.0.lock();
+        let ledger = self.ledger.lock();
         LoginCounts { bytes: (ledger.open_bytes + ledger.closing_bytes) as u64, closed: ledger.closed }
     }
 }
@@ -88,20 +105,13 @@ struct Ledger {
     closing_bytes: usize,
     /// The connections that wait for `closing_bytes` to fall.
     paused: Vec<Waker>,
-    /// When [`LOGIN_TIME`] began for each ordinary connection to the client port, by its number.
+    /// When each ordinary connection to the client port was accepted, by its number.
     logins: BTreeMap<u64, Instant>,
     next_number: u64,
     closed: u64,
 }
 
 impl Ledger {
-    fn is_accepting(&mut self, now: Instant) -> bool {
-        while let Some(oldest) = self.logins.first_entry().filter(|login| *login.get() + LOGIN_TIME <= now) {
-            oldest.remove();
-        }
-        self.logins.len() < MAX_LOGINS && self.closing_bytes <= MAX_CLOSING_BYTES
-    }
-
     fn close_until_within_budget(&mut self) {
         while self.open_bytes > BUDGET
             && let Some((rank, Holder { bytes, waker })) = self.open.pop_first()
@@ -126,7 +136,7 @@ struct Ticket {
 
 impl Ticket {
     fn new(budget: Arc<LoginBudget>) -> Self {
-        let mut ledger = budget.0.lock();
+        let mut ledger = budget.ledger.lock();
         let rank = Rank { is_ordinary: true, number: ledger.next_number };
         ledger.next_number += 1;
         ledger.open.insert(rank, Holder::default());
@@ -137,23 +147,13 @@ impl Ticket {
     }
 
     fn count_as_login(&self, now: Instant) {
-        self.budget.0.lock().logins.insert(self.rank.number, now);
-    }
-
-    /// Releases the share of a connection that has logged in.
-    fn finish_login(self, now: Instant) {
-        let mut ledger = self.budget.0.lock();
-        if ledger.logins.remove(&self.rank.number).is_some()
-            && let Some((_, began)) = ledger.logins.range_mut(self.rank.number..).next()
-        {
-            *began = now;
-        }
+        self.budget.ledger.lock().logins.insert(self.rank.number, now);
     }
 
     /// Adds to the connection's charge. This may close any connection, including this one.
     fn charge(&mut self, bytes: usize) {
         self.bytes += bytes;
-        let mut ledger = self.budget.0.lock();
+        let mut ledger = self.budget.ledger.lock();
         let Some(holder) = ledger.open.remove(&self.rank) else {
             ledger.closing_bytes += bytes;
             return;
@@ -169,7 +169,7 @@ impl Ticket {
 
     /// Returns whether the connection may read or write now. The task is woken when the connection is closed.
     fn poll_ready(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
-        let mut ledger = self.budget.0.lock();
+        let mut ledger = self.budget.ledger.lock();
         let Some(holder) = ledger.open.get_mut(&self.rank) else {
             let reason = "connections that have not logged in take too much memory";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason)));
@@ -185,7 +185,7 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let mut ledger = self.budget.0.lock();
+        let mut ledger = self.budget.ledger.lock();
         ledger.logins.remove(&self.rank.number);
         if ledger.open.remove(&self.rank).is_some() {
             ledger.open_bytes -= self.bytes;
@@ -252,7 +252,7 @@ mod tests {
         assert!(poll(&old, 0).is_ready());
         let new = ticket(&budget, CONNECTION_BYTES);
         assert!(tasks[0].0.load(Ordering::Relaxed) && is_closed(&old));
-        assert!(poll(&new, 1).is_pending() && !budget.0.lock().is_accepting(Instant::now()));
+        assert!(poll(&new, 1).is_pending() && !budget.is_accepting(Instant::now()));
         drop(old);
         assert!(tasks[1].0.load(Ordering::Relaxed));
         assert!(matches!(poll(&new, 1), Poll::Ready(Ok(()))));
@@ -262,7 +262,7 @@ mod tests {
     fn only_young_and_ordinary_connections_of_the_client_port_delay_further_ones() {
         let budget = Arc::<LoginBudget>::default();
         let now = Instant::now();
-        let is_accepting = |at| budget.0.lock().is_accepting(at);
+        let is_accepting = |at| budget.is_accepting(at);
         let mut tickets: Vec<_> = (0..MAX_LOGINS + 2).map(|_| ticket(&budget, CONNECTION_BYTES)).collect();
         assert!(is_accepting(now));
         for ticket in &tickets {
@@ -279,17 +279,12 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_of_logins_counts_as_long_as_it_advances_and_later_logins_do_not_prolong_idle_ones() {
-        for (finishes, accepts) in [(0, false), (MAX_LOGINS, true)] {
-            let budget = Arc::<LoginBudget>::default();
-            let now = Instant::now();
-            let mut tickets: Vec<_> = (0..=MAX_LOGINS).map(|_| ticket(&budget, CONNECTION_BYTES)).collect();
-            for ticket in &tickets {
-                ticket.count_as_login(now);
-            }
-            tickets.remove(finishes).finish_login(now + LOGIN_TIME / 2);
-            assert_eq!(budget.0.lock().is_accepting(now + LOGIN_TIME), accepts);
-            assert!(budget.0.lock().is_accepting(now + 2 * LOGIN_TIME));
-        }
+    fn logins_that_wait_for_the_node_delay_further_ones_until_their_turn() {
+        let budget = LoginBudget::default();
+        let later = Instant::now() + 10 * LOGIN_TIME;
+        let mut queued: Vec<_> = (0..MAX_LOGINS).map(|_| budget.count_queued()).collect();
+        assert!(!budget.is_accepting(later));
+        queued.pop();
+        assert!(budget.is_accepting(later));
     }
 }

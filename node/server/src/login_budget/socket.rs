@@ -55,9 +55,7 @@ impl MeteredSocket {
 
     /// Takes the connection out of the budget.
     pub(crate) fn trust(&mut self) {
-        if let Some(ticket) = self.ticket.take() {
-            ticket.finish_login(Instant::now());
-        }
+        self.ticket = None;
     }
 
     /// Waits for input, and copies it without consuming it.

@@ -16,7 +16,7 @@ use rustls::{
     ClientConfig, RootCertStore,
     client::Resumption,
     crypto::{
-        CryptoProvider,
+        CryptoProvider, SupportedKxGroup,
         ring::kx_group::{SECP384R1, X25519},
     },
     pki_types::{CertificateDer, ServerName, pem::PemObject},
@@ -45,9 +45,9 @@ fn settings(network: &Network) -> Settings {
     Settings { auth, tls, ..network.settings(1, 1) }
 }
 
-/// Begins with X25519, as the clients of OpenSSL, Go and Java do.
-fn client_tls(network: &Network) -> Arc<ClientConfig> {
-    let provider = CryptoProvider { kx_groups: vec![X25519, SECP384R1], ..Arc::unwrap_or_clone(tls::provider()) };
+/// The node asks a client that begins with X25519 to start over with P-384.
+fn client_tls(network: &Network, first_curve: &'static dyn SupportedKxGroup) -> Arc<ClientConfig> {
+    let provider = CryptoProvider { kx_groups: vec![first_curve, SECP384R1], ..Arc::unwrap_or_clone(tls::provider()) };
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(network.folder().join(CA_CERTIFICATE)).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(provider.into()).with_safe_default_protocol_versions().unwrap();
@@ -95,9 +95,9 @@ fn stall(address: SocketAddr, count: usize, request: &[u8]) -> Vec<TcpStream> {
     (0..count).map(open).collect()
 }
 
-async fn log_in_at_once(network: &Network, count: usize) {
+async fn log_in_at_once(network: &Network, count: usize, first_curve: &'static dyn SupportedKxGroup) {
     network.until_ready(1);
-    let tls = client_tls(network);
+    let tls = client_tls(network, first_curve);
     let clients = join_all((0..count).map(|_| tokio::spawn(log_in_with_tls(network.client_address(1), tls.clone()))));
     let clients = timeout(4 * TIMEOUT, clients).await.unwrap();
     let errors: Vec<_> = clients.iter().filter_map(|client| client.as_ref().unwrap().as_ref().err()).collect();
@@ -109,7 +109,7 @@ async fn log_in_at_once(network: &Network, count: usize) {
 async fn thousands_of_clients_log_in_with_tls_at_once() {
     let network = Network::default();
     let _node = Process::start(&settings(&network));
-    log_in_at_once(&network, 3000).await;
+    log_in_at_once(&network, 3000, X25519).await;
 }
 
 #[test]
@@ -152,7 +152,7 @@ mod as_root {
         let network = Network::default();
         let cgroup = Cgroup::with_cpu_limit(100);
         let _node = cgroup.start(&settings(&network));
-        log_in_at_once(&network, 2000).await;
+        log_in_at_once(&network, 2000, SECP384R1).await;
     }
 
     /// Fills a node with a limit of 256 MiB, and stalls `count` connections to one of its ports.
@@ -168,7 +168,7 @@ mod as_root {
         let peak = node.peak_memory();
 
         let _stalled = stall(port(&network, 1), count, request);
-        block_on(log_in_with_tls(network.client_address(1), client_tls(&network))).unwrap();
+        block_on(log_in_with_tls(network.client_address(1), client_tls(&network, X25519))).unwrap();
         assert!(network.status(1).ready);
         let keys_left = count_keys();
         println!("peak: {} MiB, then {}; {keys_left} of {keys} keys are left", peak >> 20, node.peak_memory() >> 20);

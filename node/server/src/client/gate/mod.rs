@@ -47,7 +47,7 @@ impl Gate {
     pub(crate) async fn accept(&self, stream: MeteredSocket, refusal: &[u8]) -> io::Result<Stream> {
         self.ready().map_err(io::Error::other)?;
         match &*self.tls.load_full() {
-            Some(tls) => tls.accept(stream, refusal, &self.tls_failures).await,
+            Some(tls) => tls.accept(stream, refusal, &self.tls_failures, &self.login_budget).await,
             None => Ok(Stream::Plain(stream)),
         }
     }

@@ -3,6 +3,7 @@
 
 use std::{
     io,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -27,7 +28,7 @@ use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
 use crate::{
     client::stream::Stream,
-    login_budget::{MeteredSocket, TLS_BYTES},
+    login_budget::{LoginBudget, MeteredSocket, TLS_BYTES},
 };
 
 /// The first byte of a TLS handshake.
@@ -76,12 +77,13 @@ impl Tls {
         mut stream: MeteredSocket,
         refusal: &[u8],
         failures: &TlsFailures,
+        budget: &LoginBudget,
     ) -> io::Result<Stream> {
         let mut first = [0];
         let is_silent = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await.unwrap_or(Ok(0))? == 0;
         if !is_silent && first[0] == HANDSHAKE {
             // Boxed, because the connection's future would otherwise keep this call's memory until it closes.
-            let secured = Box::pin(handshake(stream, self.config.clone())).await;
+            let secured = Box::pin(handshake(stream, self.config.clone(), budget)).await;
             failures.handshakes.fetch_add(u64::from(secured.is_err()), Ordering::Relaxed);
             return Ok(Stream::Tls(Box::new(secured?)));
         }
@@ -95,27 +97,34 @@ impl Tls {
 }
 
 /// Performs the TLS handshake. The key exchange costs as much CPU time as hundreds of commands, so each thread computes
-/// one step at a time, and serves other clients in between. Any step may be that one: most clients begin with another
-/// curve than rustls prefers, and are asked to start over.
-async fn handshake(mut stream: MeteredSocket, config: Arc<ServerConfig>) -> io::Result<TlsStream<MeteredSocket>> {
+/// one step at a time, and serves other clients in between. It is the second step if the client has begun with another
+/// curve than rustls prefers.
+async fn handshake(
+    mut stream: MeteredSocket,
+    config: Arc<ServerConfig>,
+    budget: &LoginBudget,
+) -> io::Result<TlsStream<MeteredSocket>> {
     stream.charge(TLS_BYTES);
     let mut deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let hello = timeout_at(deadline, LazyConfigAcceptor::new(Acceptor::default(), stream)).await??;
-    let mut accepted = hello.into_stream(config);
-    let mut queued = Instant::now();
-    let mut first_step = Some(FIRST_STEP.with(Arc::clone).acquire_owned().await);
-    while queued < deadline {
+    // Creating the stream computes the first step.
+    let mut steps = pin!(async { hello.into_stream(config).await });
+    let mut is_first = true;
+    while Instant::now() < deadline {
+        let began = Instant::now();
+        let queued = budget.count_queued();
+        let first_step = if is_first { Some(FIRST_STEP.with(Arc::clone).acquire_owned().await) } else { None };
         let turn = TURN.with(Arc::clone).acquire_owned().await;
-        drop(first_step.take());
+        drop((queued, first_step));
         yield_now().await;
-        if let Poll::Ready(result) = poll!(&mut accepted) {
+        if let Poll::Ready(result) = poll!(&mut steps) {
             return result;
         }
         drop(turn);
-        deadline += queued.elapsed();
+        is_first = false;
+        deadline += began.elapsed();
         // The socket or the timer wakes the task.
         let _ = timeout_at(deadline, async { pending!() }).await;
-        queued = Instant::now();
     }
     Err(io::ErrorKind::TimedOut.into())
 }
