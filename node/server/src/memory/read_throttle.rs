@@ -5,6 +5,9 @@
 //! it has read, and the waits are serialized. No fixed rate would be safe, because defragmentation takes CPU time that
 //! the node may lack. So the rate falls as the process grows, until it matches that at which pages are freed.
 //!
+//! Each member's stream of changes has the same rate for itself. Otherwise a replica would have to store what primaries
+//! with more memory or CPU time can.
+//!
 //! The memory watcher may be late, and clients can send a gigabyte per second. So each check grants an allowance, and
 //! the throttle switches itself on when that is used up.
 
@@ -19,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(4);
 /// The bytes that one [`PAUSE`] pays for, at the highest rate.
 const MOST_PER_PAUSE: usize = 256 << 10;
 /// At the lowest rate, writes still arrive, so that they fail instead of hanging if the process never shrinks.
-const LEAST_PER_PAUSE: usize = 4 << 10;
+const LEAST_PER_PAUSE: usize = 1 << 10;
 /// Smaller reads fill memory slowly, and would make the threads contend for the allowance.
 const SMALLEST_CHARGED: usize = 16 << 10;
 
@@ -70,7 +73,11 @@ impl ReadThrottle {
 
     /// Waits for the pauses that reading `bytes` incurs, or until the throttle is off. A cancelled wait is not charged.
     pub(crate) async fn wait(&self, bytes: usize) {
-        let mut unthrottled_bytes = self.unthrottled_bytes.lock().await;
+        self.wait_alone(&mut *self.unthrottled_bytes.lock().await, bytes).await;
+    }
+
+    /// As [`ReadThrottle::wait`], for a reader that doesn't queue with the others, and keeps its own remainder.
+    pub(crate) async fn wait_alone(&self, unthrottled_bytes: &mut usize, bytes: usize) {
         let total = *unthrottled_bytes + bytes;
         let mut rest = total;
         while self.is_on()

@@ -129,9 +129,10 @@ async fn receive(
     }
     engine.links().peer_is_alive(name);
     let mut is_first = true;
+    let mut unthrottled_bytes = 0;
     while let Some(frame) = next_frame(&mut frames, name, engine).await? {
         let Frame { messages, datagrams, .. } = frame;
-        let has_entries = apply_messages(engine, name, generation, messages).await?;
+        let Applied { has_entries, change_bytes } = apply_messages(engine, name, generation, messages).await?;
         // The first frame contains a hello, after which this member opens a stream to the peer.
         if std::mem::take(&mut is_first) {
             engine.links().peers_changed.notify_one();
@@ -143,30 +144,46 @@ async fn receive(
         if has_entries {
             yield_now().await;
         }
+        port.throttle.charge(change_bytes);
+        if change_bytes > 0 && port.throttle.is_on() {
+            port.throttle.wait_alone(&mut unthrottled_bytes, change_bytes).await;
+        }
     }
     Ok(())
 }
 
-/// Gives the messages of one frame to the node. Returns whether one of them was a chunk of entries for a new copy.
+/// What the messages of a frame have added to the store.
+#[derive(Default)]
+struct Applied {
+    /// One of them was a chunk of entries for a new copy.
+    has_entries: bool,
+    /// Bytes of changes and entries for which no memory was claimed.
+    change_bytes: usize,
+}
+
+/// Gives the messages of one frame to the node.
 async fn apply_messages(
     engine: &Engine,
     from: &MemberName,
     generation: Generation,
     messages: Vec<wire::Message>,
-) -> io::Result<bool> {
+) -> io::Result<Applied> {
     let mut effects = Effects::default();
     let mut clock = engine.clock();
     let received = clock.now;
     let mut random = rand::random::<u64>();
-    let mut has_entries = false;
+    let mut applied = Applied::default();
     for encoded in messages {
         let Some(mut message) = decode(encoded, from, received) else { continue };
-        has_entries |= matches!(message, Message::Chunk(_));
+        applied.has_entries |= matches!(message, Message::Chunk(_));
         let mut _copies = None;
-        if message.weight() >= LARGE_BLOCK {
+        let weight = message.weight();
+        if weight >= LARGE_BLOCK {
             engine.apply(std::mem::take(&mut effects));
             _copies = Some(claim(engine, message.copied_bytes()).await?);
             clock = engine.clock();
+        } else if matches!(message, Message::Appends(_) | Message::Chunk(_)) {
+            applied.change_bytes += weight;
         }
         if let Message::Appends(Appends { sent, .. }) = &mut message {
             // The time since the frame arrived must not prolong TTLs (rule W9, time left).
@@ -188,7 +205,7 @@ async fn apply_messages(
         }
     }
     engine.apply(effects);
-    Ok(has_entries)
+    Ok(applied)
 }
 
 fn decode(message: wire::Message, peer: &MemberName, now: Millis) -> Option<Message> {

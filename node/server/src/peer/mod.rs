@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use crate::{
     client::{ClientPort, gate::Gate},
     engine::Engine,
+    memory::read_throttle::ReadThrottle,
     security::{Security, refusals::Refusals},
     threads::Threads,
 };
@@ -44,6 +45,7 @@ pub(crate) struct PeerPort {
     pub(crate) refusals: Arc<Refusals>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) clients: ClientPort,
+    pub(crate) throttle: Arc<ReadThrottle>,
     /// To the failure detector in `gossip`.
     pub(crate) events: mpsc::Sender<StreamEvent>,
 }

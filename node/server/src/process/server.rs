@@ -174,6 +174,7 @@ impl Server {
             refusals: refusals.clone(),
             gate: gate.clone(),
             clients: clients.clone(),
+            throttle: throttle.clone(),
             events,
         };
         server.serve_peers(listeners.peer, &peer_port, gossip::Inbox { streams: stream_events, leave });

@@ -217,6 +217,30 @@ mod as_root {
         });
     }
 
+    #[test]
+    #[ignore = "needs root"]
+    fn a_replica_keeps_its_limit_while_a_primary_with_more_memory_replaces_small_values_with_larger_ones() {
+        let cgroups = [1024, 1024, 256].map(Cgroup::with_memory_limit);
+        let network = Network::default();
+        let settings = |member| Settings { max_memory: None, partitions: 256, ..network.settings(member, 3) };
+        let _processes: Vec<_> = (1..).zip(&cgroups).map(|(member, cgroup)| cgroup.start(&settings(member))).collect();
+        network.until_settled(1..=3);
+        write(&mut network.client(1), &["SET", "small"], 0..1_600_000, 100);
+        thread::scope(|scope| {
+            for number in 0..30 {
+                let mut client = network.client(1 + number % 2);
+                let set = move |key| ["SET".to_owned(), format!("{number}:{key}"), "v".repeat(PAGE_BYTES)].into();
+                // A write may be refused, or wait in vain for its replica.
+                scope.spawn(move || {
+                    for first in (0..300).step_by(10) {
+                        client.pipeline(&(first..first + 10).map(set).collect::<Vec<_>>());
+                    }
+                });
+            }
+        });
+        network.client(3).ask_until("SET small:0 v", |reply| reply == "+OK\r\n");
+    }
+
     /// One test, because filling the node takes most of the time.
     #[test]
     #[ignore = "needs root"]
