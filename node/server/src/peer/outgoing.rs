@@ -3,7 +3,14 @@
 //! Heartbeats, leases and votes have their own stream, sent by a thread without clients, so that they never wait behind
 //! a large value (rule T13, heartbeats first). The two streams open and close together.
 
-use std::{collections::BTreeMap, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures::{
     FutureExt, SinkExt, StreamExt,
@@ -23,7 +30,7 @@ use mizuya_wire::peer::{Frame, LongForward, Opening};
 use smallvec::SmallVec;
 use tokio::{
     net::{TcpStream, lookup_host},
-    sync::oneshot,
+    sync::{Notify, oneshot},
     task::{JoinSet, yield_now},
     time::{self, timeout},
 };
@@ -48,6 +55,8 @@ const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 /// A frame is sent after yielding this many times, or earlier if two consecutive yields added no message.
 const MAX_ROUNDS: usize = 16;
 const QUIET_ROUNDS: usize = 2;
+/// After this time, a frame leaves with the current round. On an overloaded thread, all rounds together take seconds.
+const MAX_BATCHING: Duration = Duration::from_millis(5);
 
 /// Why a stream ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -304,20 +313,21 @@ impl PeerStreams {
         } else {
             woken.await;
         }
-        self.until_quiet().await;
+        until_quiet(&self.link.has_messages).await;
     }
+}
 
-    /// Yields until other connections add no more messages, so that one frame batches them all. A frame costs more than
-    /// the messages in it.
-    async fn until_quiet(&self) {
-        let mut quiet = 0;
-        for _ in 0..MAX_ROUNDS {
-            yield_now().await;
-            let is_woken = self.link.has_messages.notified().now_or_never().is_some();
-            quiet = if is_woken { 0 } else { quiet + 1 };
-            if quiet == QUIET_ROUNDS {
-                break;
-            }
+/// Yields until other connections add no more messages, so that one frame batches them all. A frame costs more than the
+/// messages in it.
+async fn until_quiet(has_messages: &Notify) {
+    let began = Instant::now();
+    let mut quiet = 0;
+    for _ in 0..MAX_ROUNDS {
+        yield_now().await;
+        let is_woken = has_messages.notified().now_or_never().is_some();
+        quiet = if is_woken { 0 } else { quiet + 1 };
+        if quiet == QUIET_ROUNDS || began.elapsed() >= MAX_BATCHING {
+            break;
         }
     }
 }
@@ -406,6 +416,16 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_frame_waits_for_only_one_round_of_slow_commands() {
+        let has_messages = Notify::new();
+        let mut batching = pin!(until_quiet(&has_messages));
+        assert!(futures::poll!(&mut batching).is_pending());
+        std::thread::sleep(MAX_BATCHING);
+        has_messages.notify_one();
+        assert!(futures::poll!(&mut batching).is_ready());
+    }
 
     #[test]
     fn two_long_values_do_not_share_a_frame() {
