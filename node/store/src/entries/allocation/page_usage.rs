@@ -16,8 +16,9 @@ use bytes::Bytes;
 
 use super::{allocated_size, page_size};
 
-/// A page is sparse below this usage. A full page of large blocks has 87.5 %.
-const SPARSE_BELOW_PERCENT: u64 = 85;
+/// A page is sparse if it would be below this usage even with one more block, which its header may displace. What the
+/// other pages waste must fit into the headroom, which is only 15 % of a large process.
+const SPARSE_BELOW_PERCENT: u64 = 95;
 /// Blocks of a size are moved only if that frees this many pages. The page that is being filled is always sparse.
 const MIN_FREED_PAGES: u64 = 2;
 /// Work of one step, in bytes copied. Visiting a block counts as [`VISIT_WORK`].
@@ -62,7 +63,7 @@ impl PageUsage {
     /// Ends the first pass, and chooses the emptiest pages that have about `max_bytes` of live blocks together. The
     /// process may grow by that much until the second pass ends. Returns how many bytes all sparse pages waste.
     pub fn select_sparse_pages(&mut self, max_bytes: u64) -> u64 {
-        let percent = |(page, live): &(Page, u64)| live * 100 / u64::from(page.size);
+        let percent = |(page, live): &(Page, u64)| (live + u64::from(page.block_size)) * 100 / u64::from(page.size);
         let mut sparse: Vec<_> = std::mem::take(&mut self.pages).into_iter().collect();
         sparse.retain(|page| percent(page) < SPARSE_BELOW_PERCENT);
         let mut waste_by_block_size = BTreeMap::<u32, u64>::new();
@@ -191,6 +192,17 @@ mod tests {
             assert_eq!(visit(&mut usage, blocks, target), [0; 6]);
             assert_eq!(usage.select_sparse_pages(max_blocks << 10), (4 * 64 - 72) << 10);
             assert_eq!(visit(&mut usage, blocks, target), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn pages_that_have_lost_a_tenth_are_sparse_and_full_pages_of_large_blocks_are_not() {
+        for (block, blocks, waste) in [(BLOCK, 58, 100 * 6 * BLOCK), (8 * BLOCK, 7, 0)] {
+            let mut usage = PageUsage::default();
+            for page in 0..100 {
+                (0..blocks).for_each(|number| usage.visit(page * PAGE + number * block, block, || unreachable!()));
+            }
+            assert_eq!(usage.select_sparse_pages(u64::MAX), waste as u64);
         }
     }
 
