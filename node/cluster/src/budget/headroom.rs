@@ -71,6 +71,8 @@ impl Scale {
 #[derive(Clone, Debug)]
 pub struct Headroom {
     scale: Scale,
+    /// The kernel would kill the process at some size.
+    has_container_limit: bool,
     max: u64,
     budget: u64,
     /// Resident memory at the last cut. `None` if the process has been below the threshold since.
@@ -103,6 +105,7 @@ impl Headroom {
         let short_lived = ShortLived::default();
         Self {
             scale,
+            has_container_limit: true,
             max,
             budget: max,
             cut_at: None,
@@ -126,9 +129,10 @@ impl Headroom {
         *self = Self { budget, shrinking, short_lived, lasting, had_room: now, ..Self::new(limit, max) };
     }
 
-    /// Tracks a process whose limit was lowered, until it fits or stops shrinking. `container` is the limit that the
-    /// kernel enforces.
-    pub fn follow_shrinking(&mut self, container: Option<u64>, resident: u64, accounted: u64, now: Millis) {
+    /// Records the limit that the kernel enforces. Tracks a process whose limit was lowered, until it fits or stops
+    /// shrinking.
+    pub fn follow_container(&mut self, container: Option<u64>, resident: u64, accounted: u64, now: Millis) {
+        self.has_container_limit = container.is_some();
         let step = self.step();
         let Some(shrinking) = &mut self.shrinking else { return };
         if let Some(limit) = container.filter(|limit| *limit < shrinking.ceiling.limit) {
@@ -218,6 +222,10 @@ impl Headroom {
     /// Returns by how many bytes writes may still grow the process, which they do if their evictions free no whole
     /// pages. Only the commands and replies in transit may take it beyond the size at which clients are shed.
     fn left_for_writes(&self, resident: u64) -> u64 {
+        // Without an OOM kill to avoid, a process that is too large is better than one that stores nothing.
+        if !self.has_container_limit {
+            return u64::MAX;
+        }
         let most = (self.ceiling().at(DROP_ABOVE) + self.in_transit).min(self.ceiling().at(CLAIMS_UP_TO));
         most.saturating_sub(resident)
     }
@@ -300,11 +308,12 @@ impl Headroom {
     /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
     /// that the process grows little between calls.
     ///
-    /// Above the threshold, each further step of growth cuts the budget by the whole excess, so that the cuts soon
-    /// outrun the growth. Without growth the budget stays, because new entries can reuse the memory of evicted ones.
+    /// Above the threshold, the budget is cut by as much as the process grows. Without growth it stays, because new
+    /// entries can reuse the memory of evicted ones.
     pub fn budget_for(&mut self, resident: u64, accounted: u64) -> u64 {
         let bound = self.cut_above();
         let low = self.scale.at(GIVE_BELOW);
+        let growth = resident.saturating_sub(self.cut_at.unwrap_or(bound));
         if resident <= bound {
             // Short-lived memory blurs the size, and each dip would be followed by another cut for the same excess.
             if resident + self.short_lived.bytes() < bound {
@@ -313,11 +322,11 @@ impl Headroom {
             if resident < low {
                 self.budget = self.budget.max(accounted.saturating_add(low - resident).min(self.max));
             }
-        } else if resident >= self.cut_at.unwrap_or(bound).saturating_add(self.step()) {
+        } else if self.is_growth(growth) {
             self.cut_at = Some(resident);
             // The cut for a process that is too large and the cut to a lower `max` overlap, so they are not added.
             let base = if self.shrinking.is_some() { accounted } else { self.budget.min(accounted) };
-            let cut = base.saturating_sub(resident - bound);
+            let cut = base.saturating_sub(growth);
             self.budget = self.budget.min(cut.max(self.max / FLOOR));
         }
         self.budget
@@ -334,17 +343,17 @@ mod tests {
     const MAX: u64 = 700;
 
     #[test]
-    fn growth_above_the_bound_cuts_by_the_excess_and_rest_does_not() {
+    fn the_cuts_add_up_to_the_excess_and_rest_causes_none() {
         let mut headroom = Headroom::new(LIMIT, MAX);
         assert_eq!(headroom.budget_for(850, 700), 700);
         assert_eq!(headroom.budget_for(852, 700), 700);
         assert_eq!(headroom.budget_for(860, 700), 690);
         assert_eq!(headroom.budget_for(860, 700), 690);
-        assert_eq!(headroom.budget_for(870, 690), 670);
-        assert_eq!(headroom.budget_for(865, 670), 670);
-        assert_eq!(headroom.budget_for(870, 670), 670);
+        assert_eq!(headroom.budget_for(870, 690), 680);
+        assert_eq!(headroom.budget_for(865, 680), 680);
+        assert_eq!(headroom.budget_for(870, 680), 680);
         // The cut starts from the accounted bytes, not from an unused budget.
-        assert_eq!(headroom.budget_for(880, 500), 470);
+        assert_eq!(headroom.budget_for(880, 500), 490);
         assert_eq!(headroom.budget_for(2000, 500), MAX / FLOOR);
     }
 
@@ -486,7 +495,7 @@ mod tests {
         for (container, resident, entries, budget) in
             [(1000, 800, 700, 300), (1000, 830, 400, 300), (500, 450, 300, 300), (500, 470, 300, 290)]
         {
-            headroom.follow_shrinking(Some(container), resident, entries, Millis(0));
+            headroom.follow_container(Some(container), resident, entries, Millis(0));
             assert_eq!(headroom.budget_for(resident, entries), budget, "{resident} of {container}");
         }
         headroom.resize(2000, 1400, Millis(0));
@@ -498,7 +507,7 @@ mod tests {
         let mut headroom = Headroom::new(LIMIT, MAX);
         headroom.resize(500, 300, Millis(0));
         for (seconds, resident, budget) in [(0, 800, 300), (9, 480, 300), (18, 480, 300), (19, 480, 245)] {
-            headroom.follow_shrinking(None, resident, 300, Millis(seconds * 1000));
+            headroom.follow_container(None, resident, 300, Millis(seconds * 1000));
             assert_eq!(headroom.budget_for(resident, 300), budget, "after {seconds} s");
         }
     }
@@ -522,6 +531,13 @@ mod tests {
         };
         assert_eq!([920, 950, 961].map(|resident| at(0, resident)), [(100, false), (26, false), (0, true)]);
         assert_eq!([961, 985].map(|resident| at(100, resident)), [(58, false), (0, true)]);
+    }
+
+    #[test]
+    fn writes_never_wait_in_a_process_that_the_kernel_would_not_kill() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        headroom.follow_container(None, 2000, MAX, Millis(0));
+        assert!(headroom.read_rate(2000) >= 1.0 && !headroom.allowance(2000).stops_writes);
     }
 
     #[test]
@@ -558,12 +574,15 @@ mod tests {
         let mut accounted = 700 << 20;
         let began: u64 = accounted;
         while accounted > began / 2 {
-            // Half of the written bytes reuse freed memory.
-            resident += 1 << 19;
-            accounted += 1 << 20;
+            if !headroom.allowance(resident).stops_writes {
+                // Half of the written bytes reuse freed memory.
+                resident += 1 << 19;
+                accounted += 1 << 20;
+            }
+            headroom.defragmented(resident);
             accounted = accounted.min(headroom.budget_for(resident, accounted));
         }
-        assert!(resident < (1 << 30) / 100 * 95, "{resident}");
+        assert!(resident < headroom.scale.at(CLAIMS_UP_TO), "{resident}");
     }
 
     proptest! {

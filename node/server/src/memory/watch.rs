@@ -47,8 +47,6 @@ pub(crate) struct Watch {
     port: Arc<Port>,
     clients: Arc<ClientMemory>,
     cgroups: Cgroups,
-    /// The kernel would kill the process at some size.
-    has_container_limit: bool,
     settings: watch::Receiver<Settings>,
     headroom: Headroom,
     huge_pages: HugePages,
@@ -87,7 +85,6 @@ impl Watch {
             clients: port.memory(),
             port,
             cgroups: Cgroups::open(),
-            has_container_limit: false,
             settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
             huge_pages: HugePages::default(),
@@ -139,7 +136,7 @@ impl Watch {
         self.headroom.observe_traffic(memory.room().measure_claims(), commands as u64, replies as u64, now);
         self.headroom.observe(charged, Allocated::measure(), memory.bytes(), now);
         self.throttle_clients(charged, of_connections + self.socket_bytes, now);
-        if slice != Slice::Unfinished && self.has_container_limit {
+        if slice != Slice::Unfinished {
             self.headroom.defragmented(resident);
         }
         self.adjust_budget(resident, now);
@@ -166,7 +163,6 @@ impl Watch {
     fn follow_limits(&mut self, resident: u64, now: Millis) {
         // A failed read must not be taken for a removed limit.
         let Ok(container) = self.cgroups.limit() else { return };
-        self.has_container_limit = container.is_some();
         let settings = self.settings.borrow();
         let max_memory = settings.entries_limit();
         let limits = MemoryLimits::new(max_memory, container.into_iter().chain(settings.memory_limit).min());
@@ -184,7 +180,7 @@ impl Watch {
             );
             limits.warn_if_unexpected(max_memory);
         }
-        self.headroom.follow_shrinking(container, resident, memory.bytes(), now);
+        self.headroom.follow_container(container, resident, memory.bytes(), now);
     }
 
     /// Of the `resident` bytes, `in_kernel` are not among those that a claim reads.
@@ -192,12 +188,9 @@ impl Watch {
         let is_near_limit = self.headroom.is_near_limit(resident);
         let allowance = self.headroom.allowance(resident);
         let ceiling = allowance.ceiling.saturating_sub(in_kernel as usize);
-        // Without an OOM kill to avoid, a process that is too large is better than one that stores nothing.
-        let stops_writes = allowance.stops_writes && self.has_container_limit;
-        let rate = if self.has_container_limit { self.headroom.read_rate(resident) } else { 1.0 };
-        self.engine.node().memory().room().set(Allowance { ceiling, stops_writes, ..allowance });
+        self.engine.node().memory().room().set(Allowance { ceiling, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
-        self.throttle.allow(self.headroom.read_allowance(resident), rate);
+        self.throttle.allow(self.headroom.read_allowance(resident), self.headroom.read_rate(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,
