@@ -285,7 +285,7 @@ fn node(registry: &mut Registry, values: &Values) {
     let series = BTreeMap::from([(Vec::new(), values.evicted_ages.clone())]);
     let ages = Histograms { series, per_second: 1.0, first_bucket: 0 };
     registry.register("evicted_entry_age_seconds", "Time from the last write of an entry to its eviction", ages);
-    let slowed = "Socket reads delayed by backpressure because the process was near its memory limit";
+    let slowed = "Reads from clients and peers delayed by backpressure because the process was near its memory limit";
     counter(registry, "slowed_reads", slowed, values.slowed_reads);
     let limited = "Socket reads delayed because the user exceeded its command rate limit";
     counter(registry, "limited_reads", limited, values.limited_reads);

@@ -94,7 +94,7 @@ impl ReadThrottle {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use tokio::time::timeout;
+    use tokio::time::{Instant, timeout};
 
     use super::*;
 
@@ -132,7 +132,9 @@ mod tests {
             throttle.wait(bytes).await;
             order.lock().unwrap().push(bytes);
         };
+        let began = Instant::now();
         timeout(LIMIT, async { tokio::join!(waits(9 * MOST_PER_PAUSE), waits(0)) }).await.unwrap();
+        assert!(began.elapsed() >= 9 * PAUSE);
         assert_eq!(*order.lock().unwrap(), [9 * MOST_PER_PAUSE, 0]);
         assert_eq!(throttle.waits(), 1);
         let turn_off = async {
