@@ -37,6 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let build = ["script", "transaction", "call"]
         .iter()
         .fold(build, |build, body| build.boxed(format!("mizuya.peer.v1.Forward.body.{body}")));
+    let build = build.boxed("mizuya.peer.v1.Frame.opening");
     let as_json = r#"#[derive(serde::Serialize, serde::Deserialize)] #[serde(rename_all = "camelCase", default)]"#;
     let build = JSON_MESSAGES
         .iter()

@@ -8,7 +8,7 @@
 //!
 //! [`Primary::can_acknowledge`]: super::primary::Primary::can_acknowledge
 
-use std::time::Duration;
+use std::{borrow::BorrowMut, time::Duration};
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -173,26 +173,27 @@ impl PartitionCopy {
     }
 
     /// Applies changes on the primary, and logs them for the replicas. Returns the sequence of the last change.
-    pub fn apply_and_log<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> u64 {
+    pub fn apply_and_log<'a>(&mut self, changes: impl IntoIterator<Item: BorrowMut<Change<'a>>>) -> u64 {
         self.check_may_change();
         let Role::Primary(primary) = &self.role else { return self.last.sequence };
         let epoch = primary.epoch;
         let has_replicas = !primary.copies.is_empty();
         for mut change in changes {
+            let change = change.borrow_mut();
             if let Some(undo) = &mut self.undo {
-                undo.remember(&change, &self.store);
+                undo.remember(change, &self.store);
             }
             self.last = Version { epoch, sequence: self.last.sequence + 1 };
             if matches!(change, Change::Remove { .. } | Change::Clear { .. }) {
                 self.last_removal = self.last.sequence;
             }
             if self.is_observed() {
-                self.observe(&change);
+                self.observe(change);
             }
             if has_replicas {
-                self.log.push(self.last, &mut change);
+                self.log.push(self.last, change);
             }
-            let applied = self.store.change(&change, self.last);
+            let applied = self.store.change(change, self.last);
             debug_assert!(applied == Applied::Whole, "rule W10: the primary lacks the base of delta {:?}", self.last);
         }
         if !has_replicas {

@@ -97,7 +97,7 @@ pub(super) enum Output {
 
 /// The first frame of a stream.
 pub(super) fn opening(opening: Opening) -> Output {
-    Output::Frame(Frame { opening: Some(opening), ..Frame::default() })
+    Output::Frame(Frame { opening: Some(opening.into()), ..Frame::default() })
 }
 
 /// Decodes an empty frame before each one above [`LARGE_BLOCK`], so that its receiver can wait before the memory is

@@ -94,7 +94,7 @@ impl IncomingStreams {
 
     fn check(
         &self,
-        opening: Option<Opening>,
+        opening: Option<Box<Opening>>,
         caller: Caller,
     ) -> Result<(MemberName, Generation, OwnedSemaphorePermit), Refusal> {
         let own = self.port.engine.identity();
@@ -145,7 +145,7 @@ async fn receive(
             yield_now().await;
         }
         port.throttle.charge(change_bytes);
-        if change_bytes > 0 && port.throttle.is_on() {
+        if change_bytes > 0 {
             port.throttle.wait_alone(&mut unthrottled_bytes, change_bytes).await;
         }
     }

@@ -249,7 +249,7 @@ impl PeerStreams {
         let answer = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         let answer = answer.opening.filter(|opening| !opening.member.is_empty());
         let answer = answer.ok_or_else(|| io::Error::other("the peer's first frame lacks its name"))?;
-        Ok((frames, answer))
+        Ok((frames, *answer))
     }
 
     /// Reports to the node and the failure detector that the stream is down, if it was up.

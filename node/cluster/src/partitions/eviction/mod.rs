@@ -21,8 +21,8 @@ use std::cell::LazyCell;
 
 use mizuya_store::{
     clock::Clock,
-    commands::{Args, Changes},
-    entries::{Evicted, Victims, WINDOW_GENERATIONS, WINDOW_SHARE, mix},
+    commands::Args,
+    entries::{Change, Evicted, Victims, WINDOW_GENERATIONS, WINDOW_SHARE, mix},
 };
 
 use super::{MAX_ENTRIES_PER_TICK, Partitions};
@@ -125,7 +125,7 @@ impl Partitions {
     /// they fit into the budget together with other threads' charges; until then this partition evicts. Usually they
     /// fit, because [`Partitions::evict_for_write`] has freed memory. If the plan allows no victim in this partition,
     /// the budget is exceeded until the next write or tick.
-    pub(crate) fn apply_within_budget(&self, copy: &mut PartitionCopy, changes: Changes<'_>, random: u64) -> u64 {
+    pub(crate) fn apply_within_budget(&self, copy: &mut PartitionCopy, changes: &mut [Change<'_>], random: u64) -> u64 {
         if copy.is_undoable() {
             // An eviction could not be undone. The next write frees the memory.
             return self.accounted(copy, |copy| copy.apply_and_log(changes));
@@ -135,7 +135,7 @@ impl Partitions {
 
     /// Applies and logs the changes, then evicts from this partition while their bytes don't fit into the budget.
     /// Returns the sequence of the last of `changes`, not counting the evictions.
-    fn apply_and_evict(&self, copy: &mut PartitionCopy, changes: Changes<'_>, mut random: u64) -> u64 {
+    fn apply_and_evict(&self, copy: &mut PartitionCopy, changes: &mut [Change<'_>], mut random: u64) -> u64 {
         let before = copy.store.bytes();
         let sequence = copy.apply_and_log(changes);
         let delta = |copy: &PartitionCopy| copy.store.bytes() as i64 - before as i64;

@@ -306,9 +306,9 @@ pub(super) fn execute_on_store(
     let growth = if may_grow { written + copied } else { 0 };
     let changes = outcome.changes.len();
     let sequence = if evicts_later {
-        partitions.accounted(copy, |copy| copy.apply_and_log(outcome.changes))
+        partitions.accounted(copy, |copy| copy.apply_and_log(&mut outcome.changes))
     } else {
-        partitions.apply_within_budget(copy, outcome.changes, random)
+        partitions.apply_within_budget(copy, &mut outcome.changes, random)
     };
     partitions.count_growth(growth);
     if is_watched {

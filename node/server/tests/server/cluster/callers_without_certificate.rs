@@ -57,8 +57,8 @@ impl Caller {
 
     async fn open(&mut self, member: &str, generation: u64) -> Opening {
         let opening = Opening { member: member.to_owned(), generation, ..Opening::default() };
-        self.say(&Frame { opening: Some(opening), ..Frame::default() }).await;
-        self.hear().await.unwrap().opening.unwrap()
+        self.say(&Frame { opening: Some(opening.into()), ..Frame::default() }).await;
+        *self.hear().await.unwrap().opening.unwrap()
     }
 
     /// Reads the next frame. Returns `None` if the connection has ended.

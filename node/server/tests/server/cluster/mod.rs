@@ -122,7 +122,7 @@ fn a_member_is_reached_after_a_former_process_of_its_name_has_ended() {
     let tls = ClientConnection::new(secrets.secrets().unwrap().client.clone(), "localhost".try_into().unwrap());
     let mut former = StreamOwned::new(tls.unwrap(), socket);
     let opening = Opening { member: cluster.name(2), generation: 7, ..Opening::default() };
-    let frame = Frame { opening: Some(opening), ..Frame::default() }.encode_to_vec();
+    let frame = Frame { opening: Some(opening.into()), ..Frame::default() }.encode_to_vec();
     former.write_all(b"mizuya/1").unwrap();
     former.write_all(&[&(frame.len() as u32).to_be_bytes(), &frame[..]].concat()).unwrap();
     assert!(former.read(&mut [0; 100]).unwrap() > 0);
