@@ -28,6 +28,9 @@ const SLOW_ABOVE: u64 = 733;
 const DROP_ABOVE: u64 = 867;
 /// A block that was claimed may take the process up to this. The rest is for the kernel's own memory.
 const CLAIMS_UP_TO: u64 = 950;
+/// Writes leave this much, as far as the headroom allows. The kernel charges the program's code to the container that
+/// has loaded it, and a node whose code doesn't fit does little else than load it again.
+const LEFT_FOR_CODE: u64 = 20 << 20;
 /// New work may take this fraction of the headroom, unless that exhausts the room.
 const LEAST_ROOM: u64 = 8;
 /// The budget is cut again when the process has grown by this fraction of the headroom.
@@ -64,6 +67,12 @@ impl Scale {
     /// Returns the size of a process that uses so many thousandths of the headroom.
     fn at(self, thousandths: u64) -> u64 {
         self.limit - self.headroom * (1000 - thousandths) / 1000
+    }
+
+    /// Returns the size from which writes wait. A process whose value sizes grow stays near it for many seconds.
+    fn for_writes(self) -> u64 {
+        let most = self.at(DROP_ABOVE);
+        self.limit.saturating_sub(LEFT_FOR_CODE).clamp(self.at(SLOW_ABOVE).midpoint(most), most)
     }
 }
 
@@ -215,18 +224,18 @@ impl Headroom {
 
     /// Returns the share of its highest rate that the read throttle may have. It is zero where all writes wait.
     pub fn read_rate(&self, resident: u64) -> f64 {
-        let range = self.ceiling().at(DROP_ABOVE) - self.ceiling().at(SLOW_ABOVE);
+        let range = self.ceiling().for_writes() - self.ceiling().at(SLOW_ABOVE);
         (self.left_for_writes(resident) as f64 / range.max(1) as f64).min(1.0)
     }
 
     /// Returns by how many bytes writes may still grow the process, which they do if their evictions free no whole
-    /// pages. Only the commands and replies in transit may take it beyond the size at which clients are shed.
+    /// pages. Only the commands and replies in transit may take it further.
     fn left_for_writes(&self, resident: u64) -> u64 {
         // Without an OOM kill to avoid, a process that is too large is better than one that stores nothing.
         if !self.has_container_limit {
             return u64::MAX;
         }
-        let most = (self.ceiling().at(DROP_ABOVE) + self.in_transit).min(self.ceiling().at(CLAIMS_UP_TO));
+        let most = (self.ceiling().for_writes() + self.in_transit).min(self.ceiling().at(CLAIMS_UP_TO));
         most.saturating_sub(resident)
     }
 
@@ -419,7 +428,7 @@ mod tests {
 
     #[test]
     fn a_process_whose_writes_wait_is_cut_again_until_defragmentation_helps() {
-        for (resident, expected) in [(950, [600, 600]), (970, [580, 460])] {
+        for (resident, expected) in [(930, [620, 620]), (970, [580, 460])] {
             let mut headroom = Headroom::new(LIMIT, MAX);
             let first = headroom.budget_for(resident, MAX);
             headroom.defragmented(resident);
@@ -529,8 +538,14 @@ mod tests {
             headroom.observe_traffic(Claimed::default(), in_transit, 0, Millis(0));
             ((100.0 * headroom.read_rate(resident)) as u8, headroom.allowance(resident).stops_writes)
         };
-        assert_eq!([920, 950, 961].map(|resident| at(0, resident)), [(100, false), (26, false), (0, true)]);
-        assert_eq!([961, 985].map(|resident| at(100, resident)), [(58, false), (0, true)]);
+        assert_eq!([920, 935, 940].map(|resident| at(0, resident)), [(100, false), (25, false), (0, true)]);
+        assert_eq!([975, 985].map(|resident| at(100, resident)), [(50, false), (0, true)]);
+    }
+
+    #[test]
+    fn writes_wait_earlier_in_a_small_container_so_that_the_code_fits() {
+        let left = |limit: u64, max: u64| limit - (Scale::new(limit << 20, max << 20).for_writes() >> 20);
+        assert_eq!([left(256, 160), left(400, 280), left(2048, 1741)], [16, 20, 41]);
     }
 
     #[test]
