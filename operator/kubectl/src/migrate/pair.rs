@@ -83,9 +83,10 @@ impl<'a> Pair<'a> {
         if let Some(error) = replies::errors(&written[0]).next() {
             bail!("cannot write to the target: {}", replies::error_text(error));
         }
-        let seen = self.source.call(request(cmd("EXISTS").arg(key))).await?;
+        // The key must also be removed if the source fails.
+        let seen = self.source.call(request(cmd("EXISTS").arg(key))).await;
         self.target.call(request(cmd("DEL").arg(key))).await?;
-        let is_same = seen[0] == [Value::Int(1)] || self.source.changes().contains(key);
+        let is_same = seen?[0] == [Value::Int(1)] || self.source.changes().contains(key);
         ensure!(!is_same, "the source and the target are the same server");
         Ok(())
     }
