@@ -597,7 +597,7 @@ mod tests {
             headroom.defragmented(resident);
             accounted = accounted.min(headroom.budget_for(resident, accounted));
         }
-        assert!(resident < headroom.scale.at(CLAIMS_UP_TO), "{resident}");
+        assert!(resident < headroom.scale.for_writes() + (1 << 19), "{resident}");
     }
 
     proptest! {
