@@ -18,7 +18,8 @@ const SCRIPT: &str = "redis.call('SET', KEYS[1], 'half') redis.call('TIME') redi
 /// Waits until a node exits because of a bug, and returns its log.
 #[track_caller]
 fn log_of_exit(cluster: &mut Cluster, member: u8) -> String {
-    let has_given_up = |log: &String| log.contains("exiting without a snapshot");
+    // The line has a backtrace of several pages, and a reader may see the first ones before the rest.
+    let has_given_up = |log: &String| log.contains("exiting without a snapshot") && log.ends_with('\n');
     let log = wait_until("the node gives up", || cluster.process(member).log(), has_given_up);
     assert_eq!(cluster.exited(member).code(), Some(70));
     log
@@ -38,7 +39,8 @@ fn a_panic_under_a_partitions_lock_ends_the_process_and_the_half_change_is_not_s
     client.write(&frame(&["EVAL", SCRIPT, "1", "key"]));
     assert_eq!(client.disconnected(), b"");
     let log = log_of_exit(&mut cluster, 1);
-    assert!(log.contains("injected fault: time") && log.contains("time_in_micros"), "no cause or backtrace in {log}");
+    // This function is called through a pointer, so no build inlines it.
+    assert!(log.contains("injected fault: time") && log.contains("unix_micros"), "no cause or backtrace in {log}");
     assert!(fs::read(&snapshot).unwrap() == saved);
 }
 
