@@ -161,7 +161,9 @@ impl Decoder for FrameCodec {
         let Some(frame) = self.lengths.decode(buffer)? else { return Ok(None) };
         self.at = At::Length;
         if frame.len() > LARGE_BLOCK {
-            *buffer = BytesMut::from(&buffer[..]);
+            // A read takes only what the buffer has space for, and all later buffers get the size of this one.
+            let unread = std::mem::replace(buffer, BytesMut::with_capacity(READ_BYTES));
+            buffer.extend_from_slice(&unread);
         }
         Frame::decode(frame.freeze()).map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_frame_is_announced_and_its_buffer_is_not_kept() {
+    fn a_large_frame_is_announced_and_its_buffer_is_replaced_by_one_for_a_whole_read() {
         let mut codec = codec(MAX_FRAME_BYTES);
         let frame = Frame { datagrams: vec![vec![0; 2 * LARGE_BLOCK].into()], ..Frame::default() };
         let mut received = BytesMut::with_capacity(3 * LARGE_BLOCK);
@@ -229,7 +231,7 @@ mod tests {
         assert_eq!(codec.decode(&mut received).unwrap(), Some(Frame::default()));
         assert_eq!(codec.take_announced(), Some(frame.encoded_len()));
         assert!(codec.decode(&mut received).unwrap() == Some(frame));
-        assert!(!received.try_reclaim(LARGE_BLOCK));
+        assert!(received.try_reclaim(READ_BYTES) && !received.try_reclaim(LARGE_BLOCK));
     }
 
     #[test]
