@@ -109,6 +109,12 @@ fn execute(args: &Args<'_>, store: &mut Store) {
             }
             Reply::OK
         }
+        Ok((_, Route::AllKeys(keys))) => {
+            for (_, request) in keys.next_requests() {
+                execute_scan(&borrow_args(&request), store, &context);
+            }
+            Reply::OK
+        }
         Ok((command, _)) => commands::execute(command, args, store, &context, &mut outcome),
     };
     for change in &outcome.changes {

@@ -4,15 +4,33 @@
 
 use mizuya_store::{
     commands::{
-        Args, Database, command_table::Command, olric::KeyExpression, readable_keys::ReadableKeys,
-        redis::scan::ClusterScan,
+        Args, Database,
+        command_table::Command,
+        olric::KeyExpression,
+        readable_keys::ReadableKeys,
+        redis::scan::{AllKeys, ClusterScan},
     },
     resp::Reply,
 };
 
 use super::router::{CommandResult, Part, Router};
 
-/// `SCAN`, `KEYS` and `DM.SCAN`.
+/// `KEYS`.
+pub(super) async fn all_keys(router: &mut Router, database: Database, mut keys: AllKeys) -> CommandResult {
+    let readable = router.readable_keys();
+    let is_visible = |key: &[u8]| readable.as_ref().is_none_or(|readable| readable.contains(None, key));
+    loop {
+        let parts = keys.next_requests().into_iter().map(|(partition, args)| Part { partition, database, args });
+        if let Some(reply) = keys.on_replies(router.scatter(parts.collect()).await, is_visible) {
+            return Ok(reply);
+        }
+        router.reserve(mutant!("listed_keys_are_not_reserved", keys.expected_bytes(), 0)).await?;
+        router.check_client()?;
+        router.pause().await;
+    }
+}
+
+/// `SCAN` and `DM.SCAN`.
 pub(super) async fn scan(
     router: &mut Router,
     database: Database,
@@ -63,11 +81,6 @@ async fn run(
         }
         if let Some(reply) = scan.on_replies(router.scatter(parts).await, &is_visible) {
             return reply;
-        }
-        if !mutant!("listed_keys_are_not_reserved")
-            && let Err(error) = router.reserve(scan.expected_bytes()).await
-        {
-            return error;
         }
         if let Err(error) = router.check_client() {
             return error;

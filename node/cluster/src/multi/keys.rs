@@ -69,6 +69,10 @@ pub(super) async fn execute(
             router.exceed(Limit::AllKeys)?;
             key_listing::scan(router, database, command, borrowed, scan).await
         }
+        Route::AllKeys(keys) => {
+            router.exceed(Limit::AllKeys)?;
+            key_listing::all_keys(router, database, keys).await
+        }
         route => {
             let scatter = Scatter::of(route, database, args)
                 .ok_or_else(|| Reply::error("ERR this command does not operate on keys"))?;

@@ -14,7 +14,10 @@ use super::{
     errors,
     merge::{ReplyMerge, ResponsePolicy},
     olric,
-    redis::{pubsub, scan::ClusterScan},
+    redis::{
+        pubsub,
+        scan::{AllKeys, ClusterScan},
+    },
     request::{LONG_REQUEST, MAX_KEYS_AT_ONCE, footprint, size_of_args},
 };
 use crate::{
@@ -44,6 +47,8 @@ pub enum Route<'a> {
     AllPartitions(ReplyMerge),
     /// In one partition after the other.
     Scan(ClusterScan),
+    /// In all partitions, in as many steps as each needs.
+    AllKeys(AllKeys),
     /// A script, whose keys are known only at run time.
     Script,
 }
@@ -95,7 +100,7 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
             ClusterScan::begin(args, partitions).map(Route::Scan)
         }
         RequestPolicy::Scan(_) if command.names_map() => olric::maps::begin_scan(args, partitions).map(Route::Scan),
-        RequestPolicy::Scan(_) => ClusterScan::of_all_keys(args[1], partitions).map(Route::Scan),
+        RequestPolicy::Scan(_) => AllKeys::begin(args[1], partitions).map(Route::AllKeys),
     }
 }
 

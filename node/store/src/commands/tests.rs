@@ -94,6 +94,10 @@ impl World {
         reply
     }
 
+    fn on_each(&mut self, requests: &[(Partition, Vec<Bytes>)]) -> Vec<Reply> {
+        requests.iter().map(|(partition, args)| self.on(*partition, &borrow_args(args))).collect()
+    }
+
     fn run(&mut self, args: &[Bytes]) -> Reply {
         let args = &borrow_args(args)[..];
         let partitions = self.stores.len() as u16;
@@ -110,14 +114,18 @@ impl World {
             Ok(Route::AllPartitions(merge)) => {
                 merge.merge((0..partitions).map(|p| self.on(Partition(p), args)).collect())
             }
+            Ok(Route::AllKeys(mut keys)) => loop {
+                let replies = self.on_each(&keys.next_requests());
+                if let Some(reply) = keys.on_replies(replies, |_| true) {
+                    break reply;
+                }
+            },
             Ok(Route::Scan(mut scan)) => loop {
                 let requests = scan.next_requests();
                 if requests.is_empty() {
                     break scan.reply();
                 }
-                let replies =
-                    requests.iter().map(|(partition, args)| self.on(*partition, &borrow_args(args))).collect();
-                if let Some(reply) = scan.on_replies(replies, |_| true) {
+                if let Some(reply) = scan.on_replies(self.on_each(&requests), |_| true) {
                     break reply;
                 }
             },
@@ -1185,12 +1193,30 @@ fn a_scan_that_matches_little_takes_few_requests() {
     loop {
         let requests = scan.next_requests();
         sent += requests.len();
-        let replies = requests.iter().map(|(partition, args)| world.on(*partition, &borrow_args(args))).collect();
-        if scan.on_replies(replies, |_| true).is_some() {
+        if scan.on_replies(world.on_each(&requests), |_| true).is_some() {
             break;
         }
     }
     assert!(sent < 50, "{sent} requests for 10,000 entries");
+}
+
+#[test]
+fn keys_asks_large_partitions_side_by_side_and_examines_each_entry_once() {
+    let mut world = World::new(4);
+    for key in 0..48_000 {
+        world.line(&format!("SET key:{key} x"));
+    }
+    let mut keys = redis::scan::AllKeys::begin(b"*0", 4).unwrap();
+    let mut widths = Vec::new();
+    let reply = loop {
+        let requests = keys.next_requests();
+        widths.push(requests.len());
+        if let Some(reply) = keys.on_replies(world.on_each(&requests), |_| true) {
+            break reply;
+        }
+    };
+    assert_eq!(widths, [1, 2, 4, 1]);
+    assert!(matches!(reply, Reply::Array(keys) if keys.len() == 4800));
 }
 
 #[test]

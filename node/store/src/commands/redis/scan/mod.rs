@@ -14,10 +14,13 @@
 //! reply:  [partition 1 and p, 12 keys]
 //! ```
 
+mod all_keys;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+pub use self::all_keys::AllKeys;
 use super::elements::parse_cursor;
 use crate::{
     commands::{
@@ -44,10 +47,8 @@ const MAX_PAGE_BYTES: usize = 512 << 10;
 const MAX_OPTIONS: usize = 12;
 /// A `SCAN` ends after it has examined this many entries, also if it has found no key: other connections wait for it.
 const MAX_EXAMINED: usize = MAX_COUNT;
-/// Most bytes of a reply to `KEYS`.
-const MAX_BYTES_OF_KEYS: usize = 32 << 20;
-/// Maximum partitions that are queried concurrently after earlier ones had no keys. Each query may be a round trip to
-/// another node.
+/// Maximum partitions that are queried concurrently. Each query may be a round trip to another node, and delays the
+/// commands behind it on that stream.
 const MAX_WIDTH: u16 = 32;
 /// While too few keys match, each request examines this many times as many entries as the one before, up to a limit.
 const STEP_GROWTH: usize = 4;
@@ -59,7 +60,7 @@ const MAX_REQUESTS: usize = 256;
 const POSITION_BITS: u32 = HASH_BITS - SCAN_STEP_BITS;
 
 /// Where a scan continues. As a number it is below 2^53, up to which JavaScript's numbers are exact.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 struct Cursor {
     partition: u16,
     position: u64,
@@ -129,7 +130,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// One `SCAN` or `KEYS` of a client. Execute what [`ClusterScan::next_requests`] returns and pass the replies to
+/// One `SCAN` of a client. Execute what [`ClusterScan::next_requests`] returns and pass the replies to
 /// [`ClusterScan::on_replies`], until that returns the client's reply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClusterScan {
@@ -156,8 +157,6 @@ pub struct ClusterScan {
 enum ScanMode {
     /// The reply has some keys, and a cursor for more.
     Page,
-    /// `KEYS`: the reply has all keys. `bytes` is their size so far.
-    AllKeys { bytes: usize },
     /// The reply has the first keys that are found, however long that takes.
     FirstKeys,
 }
@@ -166,13 +165,6 @@ enum ScanMode {
 const PAUSE_AFTER: usize = MAX_COUNT;
 
 impl ClusterScan {
-    /// `KEYS pattern`: the same steps as a `SCAN`, until the end.
-    pub(crate) fn of_all_keys(pattern: &[u8], partitions: u16) -> Result<Self, Reply> {
-        let count = itoa::Buffer::new().format(MAX_COUNT).to_owned();
-        let args: [&[u8]; 6] = [b"SCAN", b"0", b"MATCH", pattern, b"COUNT", count.as_bytes()];
-        Ok(Self { purpose: ScanMode::AllKeys { bytes: 0 }, ..Self::begin(&args, partitions)? })
-    }
-
     /// Returns two scans that together cover all keys, and each end at their first keys: one from a random cursor to
     /// the end, and one for the keys before that cursor.
     pub fn from_random_place(random: u64, partitions: u16) -> [Self; 2] {
@@ -250,27 +242,16 @@ impl ClusterScan {
                 return None;
             }
         }
-        let is_sparse = self.keys.len() == keys || self.purpose != ScanMode::Page;
-        self.width = if is_sparse { (2 * self.width).min(MAX_WIDTH) } else { 1 };
+        self.width = if self.keys.len() == keys { (2 * self.width).min(MAX_WIDTH) } else { 1 };
         None
     }
 
     /// Adds a partition's reply. Returns the client's reply once it is complete.
     fn on_reply(&mut self, reply: Reply, is_shown: impl Fn(&[u8]) -> bool) -> Option<Reply> {
-        let Page { next, mut keys, examined } = match parse_page(reply) {
+        let Page { next, mut keys, examined } = match parse_page(reply, is_shown) {
             Ok(page) => page,
             Err(error) => return Some(error),
         };
-        keys.retain(|key| matches!(key, Reply::Bulk(key) if is_shown(key)));
-        if let ScanMode::AllKeys { bytes } = &mut self.purpose {
-            *bytes += keys.iter().map(|key| size_of::<Reply>() + key.size_hint()).sum::<usize>();
-            if *bytes > MAX_BYTES_OF_KEYS {
-                return Some(Reply::error(format!(
-                    "ERR more than {} MiB of keys match; read them in steps with SCAN",
-                    MAX_BYTES_OF_KEYS >> 20
-                )));
-            }
-        }
         self.keys.append(&mut keys);
         self.requests += 1;
         self.examined += examined;
@@ -279,16 +260,9 @@ impl ClusterScan {
         let end = self.partition >= self.partitions;
         let is_enough = match self.purpose {
             ScanMode::Page => self.is_long_enough(),
-            ScanMode::AllKeys { .. } => false,
             ScanMode::FirstKeys => !self.keys.is_empty(),
         };
         (end || is_enough).then(|| self.reply())
-    }
-
-    /// Estimates the bytes that a `KEYS` holds after its next step, which queries at most one partition more than all
-    /// steps before it.
-    pub fn expected_bytes(&self) -> usize {
-        if let ScanMode::AllKeys { bytes } = self.purpose { 2 * bytes } else { 0 }
     }
 
     /// Whether the caller should yield to other clients before the next step. Returning true resets the count.
@@ -312,7 +286,7 @@ impl ClusterScan {
         let keys = Reply::Array(std::mem::take(&mut self.keys));
         match self.purpose {
             ScanMode::Page => Reply::Array(vec![Reply::text(&cursor.to_string()), keys]),
-            ScanMode::AllKeys { .. } | ScanMode::FirstKeys => keys,
+            ScanMode::FirstKeys => keys,
         }
     }
 }
@@ -325,16 +299,19 @@ struct Page {
     examined: usize,
 }
 
-fn parse_page(reply: Reply) -> Result<Page, Reply> {
+/// Leaves out the keys that `is_shown` rejects.
+fn parse_page(reply: Reply, is_shown: impl Fn(&[u8]) -> bool) -> Result<Page, Reply> {
     let unexpected = || Reply::error("ERR unexpected reply to SCAN from a partition");
     let items = match reply {
         _ if reply.is_error() => return Err(reply),
         Reply::Array(items) => items,
         _ => return Err(unexpected()),
     };
-    let Ok([Reply::Bulk(next), Reply::Array(keys), Reply::Integer(examined)]) = <[Reply; 3]>::try_from(items) else {
+    let Ok([Reply::Bulk(next), Reply::Array(mut keys), Reply::Integer(examined)]) = <[Reply; 3]>::try_from(items)
+    else {
         return Err(unexpected());
     };
+    keys.retain(|key| matches!(key, Reply::Bulk(key) if is_shown(key)));
     let next = integer::parse(&next).and_then(|next| u64::try_from(next).ok()).ok_or_else(unexpected)?;
     Ok(Page { next: (next > 0).then_some(next), keys, examined: usize::try_from(examined).unwrap_or(MAX_EXAMINED) })
 }
