@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use bytes::{Buf, BytesMut};
 use mizuya_cluster::{membership::member::Generation, protocol::origin::RequestId};
-use mizuya_session::{Connection, Ends, Job, LateInput, LateReplies, LateReply, Step, Transport, Wait};
+use mizuya_session::{Connection, Ends, Job, LateInput, LateReplies, LateReply, Socket as _, Step, Transport, Wait};
 use mizuya_store::resp::Reply;
 use rand::RngExt;
 
@@ -69,7 +69,7 @@ impl Cluster {
         self.sockets.count += 1;
         let id = self.sockets.count;
         let socket = Socket {
-            kernel: Kernel { window, opened: now, last_data: now, last_sent: now, ..Kernel::default() },
+            kernel: Kernel { window, last_data: now, last_sent: now, ..Kernel::default() },
             host,
             generation: self.nodes.generation_of(host).expect("the node runs"),
             is_closed_in_order: false,
@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// Closes only the sending side, so that the client still gets its replies.
-    pub(super) fn end_input(&mut self, id: u64) {
+    pub(crate) fn end_input(&mut self, id: u64) {
         self.sockets.get_mut(id).kernel.closed_by_client.get_or_insert(self.world.now);
         self.serve_at(id, self.world.now);
     }
@@ -281,11 +281,14 @@ impl Socket {
 
     fn accept(&self, id: u64, process: &Process, now: u64) -> Connection {
         let accepted = process.clock.read(now).now;
-        let opened = process.clock.read(self.kernel.opened).now;
-        let queued_during = process.pulse.recent_standstill(accepted).filter(|standstill| opened <= standstill.ended);
         let address = SocketAddr::from(([10, 0, 0, 1], 3320));
         let ends = Ends { peer: address, local: address, transport: Transport::Plain };
-        Connection::new(process.port.clone(), id, ends, LateInput::new(process.pulse.clone(), queued_during, accepted))
+        Connection::new(
+            process.port.clone(),
+            id,
+            ends,
+            LateInput::new(process.pulse.clone(), self.kernel.ages(), accepted),
+        )
     }
 
     /// Reports the first event that the connection waits for, in the server's order. Returns false if there is none.

@@ -14,7 +14,6 @@ pub(crate) struct Kernel {
     /// Bytes that the client has not read. The node can't write more than `window`.
     pub(crate) to_client: BytesMut,
     pub(crate) window: usize,
-    pub(crate) opened: u64,
     /// When the client, and when the node last sent data.
     pub(crate) last_data: u64,
     pub(crate) last_sent: u64,

@@ -1,17 +1,13 @@
 //! Accepts connections of clients and gives each to a thread.
 
-use std::{future::poll_fn, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use mizuya_session::{
-    LateInput, Port,
-    pulse::{Pulse, Standstill},
-};
+use mizuya_session::{LateInput, Port};
 use mizuya_settings::DataPort;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
-    runtime::Handle,
-    task::{JoinSet, coop::unconstrained},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 
@@ -25,7 +21,6 @@ use crate::{
     engine::now,
     injected_faults::panic_if_injected,
     login_budget::{MeteredSocket, REFUSAL_BYTES},
-    threads::start_pulse,
 };
 
 /// Pause after an accept error, such as running out of file descriptors.
@@ -49,14 +44,12 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     let mut connections = JoinSet::new();
     // These don't count toward `max_connections`, so that they can't lock out the local clients.
     let mut denying = JoinSet::new();
-    let pulse = start_pulse(&Handle::current());
-    let mut queued_during = None;
     let data_port = || DataPort::Client { needs_password: context.gate.access.needs_password() };
     loop {
         panic_if_injected("listener");
         let next = async {
             context.gate.login_budget.until_accepting().await;
-            accept(&listener, &pulse, &mut queued_during).await
+            listener.accept().await
         };
         tokio::select! {
             accepted = next => match accepted {
@@ -69,11 +62,10 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
                 Ok((stream, _)) if connections.len() >= context.gate.access.max_connections() => refuse(stream, &context.port).await,
                 Ok((stream, client)) => {
                     let context = context.clone();
-                    let accepted = now();
-                    let is_older = |it: &Standstill| ages(&stream).is_none_or(|ages| accepted <= it.ended + ages.sent);
-                    let queued_during = queued_during.filter(is_older);
-                    let late = move |pulse| LateInput::new(pulse, queued_during, accepted);
-                    let run = move |stream, pulse| connection::run(stream, client, context, late(pulse));
+                    let run = move |stream, pulse| {
+                        let late = LateInput::new(pulse, ages(&stream), now());
+                        connection::run(stream, client, context, late)
+                    };
                     threads.serve(&mut connections, stream, run).await;
                 }
                 Err(error) => {
@@ -94,23 +86,6 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     if !have_ended(&mut connections, FINISH_TIMEOUT).await {
         tracing::warn!(connections = connections.len(), "clients did not finish in time; closing their connections");
     }
-}
-
-/// Accepts a connection. After this thread has stood still, `queued_during` has that standstill until the accept
-/// queue is empty (rule C10, late writes).
-async fn accept(
-    listener: &TcpListener,
-    pulse: &Pulse,
-    queued_during: &mut Option<Standstill>,
-) -> io::Result<(TcpStream, SocketAddr)> {
-    // With a task budget, `Pending` would not mean that the queue is empty.
-    unconstrained(poll_fn(|context| {
-        let accepted = listener.poll_accept(context);
-        *queued_during =
-            if accepted.is_ready() { queued_during.or_else(|| pulse.recent_standstill(now())) } else { None };
-        accepted
-    }))
-    .await
 }
 
 async fn deny_remote(stream: MeteredSocket, context: Arc<PortContext>) {

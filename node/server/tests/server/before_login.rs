@@ -3,8 +3,10 @@
 use std::{
     fs,
     io::{self, Write},
-    net::{SocketAddr, TcpStream},
+    net::{Shutdown, SocketAddr, TcpStream},
     sync::Arc,
+    thread,
+    time::Duration,
 };
 
 use futures::future::join_all;
@@ -139,6 +141,33 @@ fn the_ports_share_the_budget_and_it_closes_neither_logged_in_nor_idle_clients_f
     assert!(network.metric(1, CLOSED) > Some(0));
     drop(handshakes);
     wait_until("the budget is free", || network.metric(1, BYTES), |bytes| *bytes == Some(0));
+}
+
+/// Rule C10, late writes. No thread stands still here.
+#[test]
+fn a_client_that_times_out_in_the_listen_backlog_has_given_its_write_up() {
+    let network = Network::default();
+    let _node = Process::start(&settings(&network));
+    network.until_ready(1);
+    let mut observer = log_in(&network);
+    let logins = stall(network.client_address(1), 900, b"");
+    let [hasty, timed_out, mut patient] = ["hasty", "timed-out", "patient"].map(|key| {
+        let client = network.client(1);
+        client.write(format!("AUTH secret\r\nSET {key} 1\r\n").as_bytes());
+        if key == "hasty" {
+            client.socket().shutdown(Shutdown::Write).unwrap();
+        }
+        client
+    });
+    thread::sleep(Duration::from_millis(400));
+    timed_out.socket().shutdown(Shutdown::Write).unwrap();
+    drop(logins);
+
+    let [hasty, timed_out] = [hasty, timed_out].map(|mut client| String::from_utf8(client.disconnected()).unwrap());
+    assert_eq!(hasty, "+OK\r\n+OK\r\n");
+    assert!(timed_out.starts_with("+OK\r\n-UNAVAILABLE"), "{timed_out}");
+    assert_eq!([(); 2].map(|()| patient.receive().text), ["+OK"; 2]);
+    observer.expect(&[("EXISTS hasty patient", ":2"), ("EXISTS timed-out", ":0")]);
 }
 
 /// The kernel kills a node that exceeds its memory limit.

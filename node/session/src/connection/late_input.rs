@@ -13,7 +13,7 @@ use crate::{
     port::Port,
     pulse::{Pulse, Standstill},
     session::Writes,
-    socket::Socket,
+    socket::{Ages, Socket},
 };
 
 /// With this much input, the receive window may have been full, and the client's close may wait behind more.
@@ -75,13 +75,15 @@ impl Delay {
 }
 
 impl LateInput {
-    /// `queued_during` is set if the connection has waited in the accept queue of a thread that stood still.
-    pub fn new(pulse: Arc<Pulse>, queued_during: Option<Standstill>, accepted: Millis) -> Self {
+    /// `ages` are those of a socket to which nothing was sent yet. Its time in the accept queue counts as a standstill.
+    pub fn new(pulse: Arc<Pulse>, ages: Option<Ages>, accepted: Millis) -> Self {
+        let queued = ages.map(|ages| ages.sent).filter(|it| *it >= LATE_AFTER);
+        let standstill = queued.map(|queued| Standstill { began: accepted - queued, ended: accepted });
         Self {
             pulse,
             accepted,
             progress: accepted,
-            delay: queued_during.map(|standstill| Box::new(Delay::new(Some(standstill), accepted, accepted))),
+            delay: standstill.map(|standstill| Box::new(Delay::new(Some(standstill), accepted, accepted))),
         }
     }
 
