@@ -17,6 +17,11 @@ use mizuya_cluster::{
 use mizuya_settings::{Mode, Settings, Timing};
 use mizuya_store::{
     clock::{Clock, Millis},
+    commands::{
+        Access,
+        command_table::{Command, CommandId},
+    },
+    mutant,
     resp::{Obstacle, Reply},
 };
 use smallvec::SmallVec;
@@ -86,7 +91,7 @@ pub(crate) struct Batch {
     pub(crate) long_input: Option<Bytes>,
 }
 
-/// Why a write that has waited is not executed (rule C10, late writes).
+/// Why a command that has waited is not executed (rule C10, late writes).
 #[derive(Clone, Copy)]
 pub(crate) enum Lateness {
     ClientHasClosed,
@@ -95,6 +100,12 @@ pub(crate) enum Lateness {
 }
 
 impl Lateness {
+    /// A late read harms no data. But a slow one wastes time if its client has given it up.
+    pub(crate) fn refuses(self, command: &Command) -> bool {
+        let is_slow = (command.may_be_slow() || command.id == CommandId::Keys) && !mutant!("late_slow_read_starts");
+        command.access == Access::Write || is_slow && matches!(self, Self::ClientHasClosed)
+    }
+
     pub(crate) fn error(self) -> Reply {
         let (obstacle, reason) = match self {
             Self::ClientHasClosed => return given_up(),

@@ -487,6 +487,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "slow_task_outlasts_its_client",
         "scenarios::overload::a_slow_task_does_not_start_after_its_client_has_given_up",
     ),
+    mutant("listings_run_all_at_once", "scenarios::overload::a_node_lists_its_keys_for_one_client_at_a_time"),
+    mutant(
+        "late_slow_read_starts",
+        "scenarios::overload::of_the_reads_that_a_client_has_given_up_in_the_socket_only_quick_ones_start",
+    ),
     mutant("slow_tasks_wait_in_vain", "scenarios::overload::once_a_client_has_given_up_old_slow_tasks_are_refused"),
     // M7: room
     mutant(

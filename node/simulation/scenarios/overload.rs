@@ -210,14 +210,49 @@ fn count_copies(cluster: &mut Cluster, name: &str) -> usize {
 fn slow_tasks_take_turns_for_as_long_as_their_clients_wait() {
     let (mut cluster, [leaves, waits, waits_too]) = waiting_copies(["left", "first", "second"]);
     cluster.close_socket(leaves);
-    let listing = cluster.send_lines(0, "KEYS nothing");
+    let script = cluster.open_socket(0, usize::MAX);
+    cluster.send_bytes(script, encoded(&["EVAL", "for n = 1, 1000000 do end return 1", "0"]).as_bytes());
     cluster.run_for(10_000);
-    assert!(cluster.read_bytes(listing).is_empty() && !reports_overload(&cluster, ""));
+    assert!(cluster.read_bytes(script).is_empty() && !reports_overload(&cluster, ""));
 
     set_room(&cluster, 0, Allowance::UNLIMITED);
-    let replies = [waits, waits_too, listing].map(|socket| cluster.replies(socket, 1).remove(0));
-    assert_eq!(replies, [Reply::Integer(1), Reply::Integer(1), Reply::Array(Vec::new())]);
+    let replies = [waits, waits_too, script].map(|socket| cluster.replies(socket, 1).remove(0));
+    assert_eq!(replies, [1; 3].map(Reply::Integer));
     assert_eq!(count_copies(&mut cluster, "left"), 1);
+}
+
+#[test]
+fn a_node_lists_its_keys_for_one_client_at_a_time() {
+    let (mut cluster, _) = cluster_with_keys(16);
+    let [alone, together] = [1, 20].map(|clients| {
+        let began = cluster.world.now;
+        let sockets: Vec<_> = (0..clients).map(|_| cluster.send_lines(0, "KEYS nothing")).collect();
+        assert!(sockets.iter().all(|socket| cluster.replies(*socket, 1) == [Reply::Array(Vec::new())]));
+        cluster.world.now - began
+    });
+    assert!(together > 10 * alone, "{together} ms, and {alone} ms alone");
+}
+
+#[test]
+fn unlike_a_write_a_slow_read_waits_no_longer_because_its_client_has_closed_at_once() {
+    let (mut cluster, _) = cluster_with_keys(18);
+    let waiting = [0; 400].map(|host| cluster.send_lines(host, "KEYS nothing"));
+    waiting.iter().for_each(|socket| cluster.end_input(*socket));
+    let times_out = cluster.send_lines(0, "KEYS nothing");
+    cluster.run_for(400);
+    cluster.close_socket(times_out);
+    assert!(is_overloaded(&cluster.replies(waiting[waiting.len() - 1], 1)[0]));
+}
+
+#[test]
+fn of_the_reads_that_a_client_has_given_up_in_the_socket_only_quick_ones_start() {
+    let mut set = SlowSet::new(17);
+    set.cluster.pause(0, 500);
+    let socket = set.cluster.send_lines(0, &format!("KEYS nothing\n{}\nEXISTS nothing", set.read()));
+    set.cluster.run_for(400);
+    set.cluster.end_input(socket);
+    let replies = set.cluster.replies(socket, 3);
+    assert_eq!(replies.iter().map(Reply::is_error).collect::<Vec<_>>(), [true, true, false]);
 }
 
 #[test]

@@ -93,6 +93,14 @@ impl Router {
         Ok(())
     }
 
+    /// Waits until no other `KEYS` of this node runs.
+    pub(super) async fn begin_listing(&mut self) -> Result<(), Reply> {
+        if !mutant!("listings_run_all_at_once") {
+            self.slot = Some(self.wait_for_slot(&self.task_resources.slow_tasks.listing).await?);
+        }
+        Ok(())
+    }
+
     pub(super) async fn wait_for_slot(&self, slots: &Arc<Semaphore>) -> Result<SemaphoreGuardArc, Reply> {
         self.mailbox.lock().is_slow = true;
         let since = self.clock().now;
@@ -114,7 +122,7 @@ impl Router {
         }
         let now = self.clock().now;
         // A client that has left without waiting would not see the refusal, and could not repeat its write.
-        let can_repeat = is_refusable && self.mailbox.lock().closed.is_none();
+        let can_repeat = is_refusable && (self.command.only_reads() || self.mailbox.lock().closed.is_none());
         if now < since + self.task_resources.slow_tasks.patience(can_repeat, now) {
             return Ok(());
         }

@@ -10,7 +10,7 @@ use mizuya_settings::Isolation;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        Access, Args, Route, borrow_args,
+        Args, Route, borrow_args,
         command_table::{Command, CommandId},
         copy_args,
         olric::lock_timeout,
@@ -143,7 +143,7 @@ impl Task {
             }),
             _ => Self::new(context, command, bytes, async move |mut router| {
                 if command.id == CommandId::Keys {
-                    router.begin_slow_work().await?;
+                    router.begin_listing().await?;
                 }
                 keys::execute(&mut router, database, command, &owned).await
             }),
@@ -202,8 +202,7 @@ impl Task {
 
     /// Lets a slow read end, because nobody can receive its reply.
     pub fn discard_reply(&self) {
-        // The row of `EXEC` is that of a read, whatever the transaction does.
-        if self.command.access == Access::Read && !self.is_script && self.command.id != CommandId::Exec {
+        if self.command.only_reads() {
             self.mailbox.lock().closed = Some(Millis(u64::MAX));
         }
     }

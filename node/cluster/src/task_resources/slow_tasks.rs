@@ -21,13 +21,16 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_mins(2);
 pub(crate) struct SlowTasks {
     /// One for each thread, and one more, because a task also waits for other members.
     pub(crate) slots: Arc<Semaphore>,
+    /// The only slot for `KEYS`, which keeps all members busy, and would soon hold each of the other slots.
+    pub(crate) listing: Arc<Semaphore>,
     /// Until this time, clients count as impatient. In [`Millis`].
     impatient_until: AtomicU64,
 }
 
 impl Default for SlowTasks {
     fn default() -> Self {
-        Self { slots: Arc::new(Semaphore::new(2)), impatient_until: AtomicU64::new(0) }
+        let [slots, listing] = [2, 1].map(|count| Arc::new(Semaphore::new(count)));
+        Self { slots, listing, impatient_until: AtomicU64::new(0) }
     }
 }
 

@@ -11,7 +11,7 @@ use mizuya_cluster::{
 use mizuya_settings::Isolation;
 use mizuya_store::{
     commands::{
-        Access, Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
+        Args, MAX_KEYS_AT_ONCE, ResponsePolicy, Route, Split,
         command_table::{Command, CommandId, Cost, FEW_ARGS},
         copy_args, http_keys, only_partition,
         request::footprint,
@@ -94,7 +94,7 @@ impl Session {
     }
 
     /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key or
-    /// a key of the HTTP cache, it is a late write, or it was queued in a transaction.
+    /// a key of the HTTP cache, it is late, or it was queued in a transaction.
     #[cold]
     fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
         if let Err(reply) = self.admit(batch, command, args) {
@@ -110,9 +110,7 @@ impl Session {
             return true;
         }
         // `EXEC` has to end its transaction first.
-        if let Some(lateness) =
-            batch.lateness.filter(|_| command.access == Access::Write && command.id != CommandId::Exec)
-        {
+        if let Some(lateness) = batch.lateness.filter(|it| it.refuses(command) && command.id != CommandId::Exec) {
             self.answer(lateness.error());
             return true;
         }

@@ -230,6 +230,11 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
+    /// Whether nothing is lost if the command doesn't run. `EXEC` and `SCRIPT` have the row of a read, whatever they do.
+    pub fn only_reads(&self) -> bool {
+        self.access == Access::Read && !matches!(self.category, "scripting" | "transaction")
+    }
+
     /// Whether the command waits while its node is busy (rule M6, slow lane).
     pub fn may_be_slow(&self) -> bool {
         self.cost == Cost::Large || self.may_take_long()
