@@ -495,6 +495,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("slow_tasks_wait_in_vain", "scenarios::overload::once_a_client_has_given_up_old_slow_tasks_are_refused"),
     // M7: room
     mutant(
+        "repeated_forward_is_dropped_again",
+        "scenarios::overload::the_long_writes_of_a_primarys_own_clients_do_not_starve_a_forwarded_one",
+    ),
+    mutant(
         "costly_replies_ignore_a_full_room",
         "scenarios::overload::in_a_full_room_costly_commands_run_until_one_has_a_long_reply",
     ),

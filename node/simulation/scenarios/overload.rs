@@ -340,6 +340,21 @@ fn without_room_a_long_write_waits_on_the_node_of_its_client() {
 }
 
 #[test]
+fn the_long_writes_of_a_primarys_own_clients_do_not_starve_a_forwarded_one() {
+    let mut log = FullLog::new();
+    let replica = 3 - log.primary - log.other;
+    let long = "x".repeat(5 << 20);
+    let forwarded = log.send_to(log.other, &[["SET", "{t}forwarded", &long]]);
+    // Whenever the replica catches up, another write fills the log.
+    for _ in 0..20 {
+        log.send_to(log.primary, &[["SET", "{t}own", &long]]);
+        log.cluster.run_for(190);
+        log.cluster.pause(replica, 200);
+    }
+    assert_eq!(log.cluster.read_bytes(forwarded), "+OK\r\n");
+}
+
+#[test]
 fn a_long_write_that_does_not_fit_into_its_primary_is_skipped_and_repeated() {
     let mut log = FullLog::new();
     log.cluster.run_for(500);

@@ -37,7 +37,6 @@ mod serve;
 mod withdraw;
 
 use std::{
-    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -71,7 +70,7 @@ use self::{
     },
     near_cache::{NearCache, NearCacheLookup},
     queue::Queues,
-    withdraw::DroppedForward,
+    withdraw::DroppedForwards,
 };
 use crate::{
     budget::headroom::Shedding,
@@ -98,7 +97,7 @@ pub(crate) struct Requests {
     pub(crate) queues: Queues,
     pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
-    dropped: Mutex<VecDeque<DroppedForward>>,
+    dropped: Mutex<DroppedForwards>,
     fences: Fences,
     pub(crate) near_cache: NearCache,
     /// Number of the next request that is queued or forwarded.
@@ -362,7 +361,7 @@ impl Requests {
 
     /// Returns the number of forwarded, queued and dropped requests.
     pub(crate) fn count(&self) -> usize {
-        let dropped = self.dropped.lock().len();
+        let dropped = self.dropped.lock().count();
         self.forwards.lock().count() + self.queues.count() + dropped
     }
 

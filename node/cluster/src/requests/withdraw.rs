@@ -1,7 +1,7 @@
 //! Takes waiting requests out of their queues: those whose client has given up (rule C10, late writes), and those for
 //! which there is no memory (rule M7, room).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mizuya_store::{clock::Millis, commands::request::LONG_REQUEST, entries::MIN_SHARED_VALUE, partition::Partition};
 
@@ -18,8 +18,22 @@ use crate::{
     task_resources::slow_tasks::MAX_WAIT,
 };
 
+/// The long forwards that wait on their senders.
+#[derive(Default)]
+pub(super) struct DroppedForwards {
+    queue: VecDeque<DroppedForward>,
+    /// The member whose repeated forward may wait here, if it arrives by this time.
+    invited: Option<(MemberName, Millis)>,
+}
+
+impl DroppedForwards {
+    pub(super) fn count(&self) -> usize {
+        self.queue.len()
+    }
+}
+
 /// A forward that was not executed, and whose sender doesn't know that yet.
-pub(super) struct DroppedForward {
+struct DroppedForward {
     from: MemberName,
     id: u64,
     until: Millis,
@@ -79,8 +93,13 @@ impl Requests {
         }
     }
 
-    /// Drops a [long](LONG_REQUEST) forward if it has to wait, because its sender has a copy anyway.
+    /// Drops a [long](LONG_REQUEST) forward if it has to wait, because its sender has a copy anyway. One that is
+    /// repeated stays, or the long writes of this node's own clients would always be first.
     pub(super) fn drop_long(&self, partition: Partition, from: &MemberName, id: u64, cx: &mut CallContext<'_>) {
+        let is_invited = self.dropped.lock().invited.take_if(|(member, _)| member == from).is_some();
+        if is_invited && !mutant!("repeated_forward_is_dropped_again") {
+            return;
+        }
         let is_it = |request: &Envelope| request.keeps_order() && request.id_at(from) == Some(id);
         if !self.queues.change(partition, |lanes| lanes.extract(is_it, cx)).is_empty() {
             self.return_later(from, id, cx.now());
@@ -89,14 +108,16 @@ impl Requests {
 
     /// Records a forward that was dropped, or skipped unread.
     pub(crate) fn return_later(&self, from: &MemberName, id: u64, now: Millis) {
-        self.dropped.lock().push_back(DroppedForward { from: from.clone(), id, until: now + Shedding::STALL });
+        self.dropped.lock().queue.push_back(DroppedForward { from: from.clone(), id, until: now + Shedding::STALL });
     }
 
     /// Lets the senders repeat the dropped forwards: the oldest one if there is room, and all that have waited long.
     pub(super) fn return_dropped(&self, cx: &mut CallContext<'_>) {
         let mut has_room = !cx.shared.partitions.room.is_full();
-        let mut dropped = self.dropped.lock();
-        while let Some(next) = dropped.pop_front_if(|next| std::mem::take(&mut has_room) || cx.now() >= next.until) {
+        let DroppedForwards { queue, invited } = &mut *self.dropped.lock();
+        invited.take_if(|(_, until)| cx.now() >= *until);
+        while let Some(next) = queue.pop_front_if(|next| std::mem::take(&mut has_room) || cx.now() >= next.until) {
+            invited.get_or_insert_with(|| (next.from.clone(), cx.now() + Shedding::STALL));
             cx.send(&next.from, Message::Forwarded { id: next.id, outcome: Forwarded::NotExecuted(0) });
         }
     }
