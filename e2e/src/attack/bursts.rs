@@ -48,8 +48,7 @@ struct Crowd {
     request: Vec<u8>,
     /// The first line of the reply, and the number of bytes after it.
     reply: (String, usize),
-    /// Such a command gets `OVERLOADED` after it has waited for seconds.
-    may_be_refused: bool,
+    work: Work,
     /// The keys that were stored for it.
     keys: Vec<String>,
 }
@@ -110,8 +109,12 @@ impl Crowd {
                 (with_keys(&[b"SINTERCARD", b"2"], &keys), (format!(":{count}"), 0), keys)
             }
         };
-        let may_be_refused = !matches!(work, Work::Read(..) | Work::List(_) | Work::Overwrite(_));
-        Ok(Self { clients, request, reply, may_be_refused, keys })
+        Ok(Self { clients, request, reply, work, keys })
+    }
+
+    /// Whether the command gets `OVERLOADED` after it has waited for seconds.
+    fn may_be_refused(&self) -> bool {
+        !matches!(self.work, Work::Read(..) | Work::List(_) | Work::Overwrite(_))
     }
 
     async fn run(&self, target: &Target) -> Result<()> {
@@ -124,15 +127,15 @@ impl Crowd {
         let (expected, rest) = &self.reply;
         client.send(&self.request).await?;
         let line = client.read_line().await?;
-        if self.may_be_refused && is_refusal(&line) {
+        if self.may_be_refused() && is_refusal(&line) {
             return Ok(());
         }
         ensure!(line == *expected, "received {line:?} instead of {expected:?}");
         client.skip(*rest).await
     }
 
-    /// Runs clients that close their connection after [`CLIENT_TIMEOUT`], and try again. Fails if none gets its reply.
-    async fn run_impatiently(&self, target: &Target) -> Result<()> {
+    /// Runs clients that close their connection after [`CLIENT_TIMEOUT`], and try again. Counts their replies.
+    async fn run_impatiently(&self, target: &Target) -> Result<usize> {
         let end = Instant::now() + OVERLOAD_TIME;
         let clients = target.addresses.iter().cycle().take(self.clients).map(async |address| {
             let mut replies = 0;
@@ -148,8 +151,7 @@ impl Crowd {
         });
         let replies: usize = try_join_all(clients).await?.into_iter().sum();
         println!("    {replies} replies {}", self.reply.0);
-        ensure!(replies > 0, "no client has received {}", self.reply.0);
-        Ok(())
+        Ok(replies)
     }
 }
 
@@ -185,10 +187,24 @@ pub(super) async fn run_random(target: &Target) -> Result<()> {
     result.with_context(|| format!("seed {}", target.seed))
 }
 
-/// Asks for more than ten times the work that the pods can do.
+/// Asks for more than ten times the work that the pods can do, first with a mix of commands and then with `KEYS`.
 pub(super) async fn overload(target: &Target) -> Result<()> {
-    let mix = [Work::Intersect(100_000), Work::Combine(20_000), Work::Compute(1_000_000), Work::List(1000)];
-    run_with(target, &mix.map(|work| (150, work)), Some(500), async |crowd| crowd.run_impatiently(target).await).await
+    let list = Work::List(1000);
+    let mix = [Work::Intersect(100_000), Work::Combine(20_000), Work::Compute(1_000_000), list].map(|work| (150, work));
+    for mix in [&mix[..], &[(600, list)]] {
+        let run = async |crowd: &Crowd| {
+            // In a large cache, the round trips of a `KEYS` wait for the other commands beyond its timeout.
+            let may_be_late = mix.len() > 1 && matches!(crowd.work, Work::List(_));
+            ensure!(
+                crowd.run_impatiently(target).await? > 0 || may_be_late,
+                "no client has received {}",
+                crowd.reply.0
+            );
+            Ok(())
+        };
+        run_with(target, mix, Some(500), run).await?;
+    }
+    Ok(())
 }
 
 async fn run_with(

@@ -17,6 +17,8 @@ use mizuya_testkit::{Client, Cluster, Redis, workload};
 
 const OVERLOAD: f64 = 10.0;
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// A server that executes all that its clients have given up would keep a later command waiting for ten minutes.
+const LONGEST_WAIT: Duration = Duration::from_secs(30);
 const KEYS: usize = 3000;
 const MEMBERS: usize = 240_000;
 const GET_EVERY: Duration = Duration::from_millis(10);
@@ -54,41 +56,45 @@ fn main() {
 /// Returns the cells of one row.
 fn measure(addresses: &[SocketAddr], command: &str, duration: Duration) -> String {
     let mut client = Client::connect(addresses[0]);
-    client.socket().set_read_timeout(None).unwrap();
+    client.socket().set_read_timeout(Some(LONGEST_WAIT)).unwrap();
     workload::fill(Client::connect(addresses[0]), 0..KEYS);
     workload::create_sets(&mut client, MEMBERS);
-    let alone = (0..10).map(|_| time(&mut client, command)).min().unwrap();
+    let alone = (0..10).map(|_| time(&mut client, command).unwrap()).min().unwrap();
     let clients = (OVERLOAD * TIMEOUT.div_duration_f64(alone)) as usize;
     let mut late = Client::connect(addresses[0]);
-    late.socket().set_read_timeout(None).unwrap();
+    late.socket().set_read_timeout(Some(LONGEST_WAIT)).unwrap();
     let end = Instant::now() + duration;
     thread::scope(|scope| {
         let reader = scope.spawn(move || read_until(client, end));
         let crowd = addresses.iter().cycle().take(clients).map(|to| scope.spawn(move || ask_until(*to, command, end)));
         let replies: u32 = crowd.collect::<Vec<_>>().into_iter().map(|client| client.join().unwrap()).sum();
         thread::sleep((end + Duration::from_secs(2)).saturating_duration_since(Instant::now()));
-        let [get, slow] = ["GET key-0", command].map(|command| time(&mut late, command));
+        let get = time(&mut late, "GET key-0");
+        let slow = get.and_then(|_| time(&mut late, command));
         let mut waits = reader.join().unwrap();
-        waits.sort();
-        assert_eq!(workload::count(late, 0..KEYS), KEYS);
+        waits.sort_by_key(|wait| wait.unwrap_or(LONGEST_WAIT));
+        assert!(slow.is_none() || workload::count(late, 0..KEYS) == KEYS);
         let useful = 100.0 * (alone * replies).div_duration_f64(duration);
-        let median = waits[waits.len() / 2];
-        let longest = waits[waits.len() - 1];
-        format!("{clients} | {useful:.0} % | {median:.1?} | {longest:.1?} | {get:.1?} | {slow:.0?}, alone {alone:.0?}")
+        let text = |wait: Option<_>| wait.map_or(format!("over {LONGEST_WAIT:?}"), |it: Duration| format!("{it:.1?}"));
+        let cells = [waits[waits.len() / 2], waits[waits.len() - 1], get, slow].map(text).join(" | ");
+        format!("{clients} | {useful:.0} % | {cells}, alone {alone:.0?}")
     })
 }
 
-fn time(client: &mut Client, command: &str) -> Duration {
+/// Returns `None` after [`LONGEST_WAIT`]. The client is then of no further use.
+fn time(client: &mut Client, command: &str) -> Option<Duration> {
     let began = Instant::now();
-    let reply = client.ask_text(command);
+    client.write(format!("{command}\r\n").as_bytes());
+    client.socket().peek(&mut [0]).ok()?;
+    let reply = client.receive().text;
     assert!(!reply.starts_with('-'), "{command}: {reply}");
-    began.elapsed()
+    Some(began.elapsed())
 }
 
 /// Returns how long each `GET` has taken.
-fn read_until(mut client: Client, end: Instant) -> Vec<Duration> {
+fn read_until(mut client: Client, end: Instant) -> Vec<Option<Duration>> {
     let mut waits = Vec::new();
-    while Instant::now() < end {
+    while Instant::now() < end && waits.last() != Some(&None) {
         thread::sleep(GET_EVERY);
         waits.push(time(&mut client, &format!("GET key-{}", waits.len() % KEYS)));
     }
