@@ -153,7 +153,7 @@ fn a_client_that_times_out_in_the_listen_backlog_has_given_its_write_up() {
     let logins = stall(network.client_address(1), 900, b"");
     let [hasty, timed_out, mut patient] = ["hasty", "timed-out", "patient"].map(|key| {
         let client = network.client(1);
-        client.write(format!("AUTH secret\r\nSET {key} 1\r\n").as_bytes());
+        client.write(format!("AUTH secret\r\nSET {key} {}\r\n", "x".repeat(10_000)).as_bytes());
         if key == "hasty" {
             client.socket().shutdown(Shutdown::Write).unwrap();
         }

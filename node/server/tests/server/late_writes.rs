@@ -202,7 +202,8 @@ fn during_a_long_script_only_a_client_that_has_waited_loses_its_write() {
     let cpu = node.cpu();
     busy.write(b"EVAL \"while true do end\" 1 key\r\n");
     wait_until("the script runs", || node.cpu(), |now| *now > cpu + Duration::from_millis(20));
-    hasty.write(b"SET hasty 1\r\n");
+    // More than one read takes, so that the first replies are reset before the last write starts.
+    hasty.write(format!("{}SET hasty 1\r\n", "SET earlier 1\r\n".repeat(1000)).as_bytes());
     drop(hasty);
     patient.write(b"SET patient 1\r\n");
     resetting.write(b"SET patient 1\r\n");

@@ -40,6 +40,8 @@ struct Delay {
     reads_ahead: bool,
     /// If the client closes the connection, or has closed it, it has given its commands up.
     has_waited: bool,
+    /// `has_waited` is final, because the client's answers to replies would change the socket's ages.
+    has_closed: bool,
 }
 
 /// The state of a connection's input.
@@ -56,7 +58,15 @@ impl Delay {
     fn new(standstill: Option<Standstill>, progress: Millis, now: Millis) -> Self {
         let began = standstill.map_or(progress, |standstill| standstill.began);
         let reads_ahead = standstill.is_some();
-        Self { began, held_until: now + MAX_QUEUE_WAIT, bytes: 0, standstill, reads_ahead, has_waited: false }
+        Self {
+            began,
+            held_until: now + MAX_QUEUE_WAIT,
+            bytes: 0,
+            standstill,
+            reads_ahead,
+            has_waited: false,
+            has_closed: false,
+        }
     }
 
     /// For a socket that was already closed when its thread first looked: whether the client may have timed out, rather
@@ -110,7 +120,8 @@ impl LateInput {
     ) -> Writes {
         let delay = self.delay.get_or_insert_with(|| Box::new(Delay::new(standstill, self.progress, now)));
         if standstill.map(|new| new.began) > delay.standstill.map(|known| known.began) {
-            **delay = Delay { began: delay.began, has_waited: delay.has_waited, ..Delay::new(standstill, now, now) };
+            let Delay { began, has_waited, has_closed, .. } = **delay;
+            **delay = Delay { began, has_waited, has_closed, ..Delay::new(standstill, now, now) };
         }
         let is_closed = socket.is_closed_by_client();
         if delay.reads_ahead || now >= self.progress + LATE_AFTER {
@@ -120,8 +131,10 @@ impl LateInput {
             delay.bytes = buffered + unread;
         }
         delay.reads_ahead &= !is_closed && delay.bytes >= FULL_WINDOW;
-        delay.has_waited |=
-            if is_closed { delay.may_have_timed_out(now, socket, &port.control_pulse) } else { !delay.reads_ahead };
+        if !std::mem::replace(&mut delay.has_closed, is_closed) {
+            delay.has_waited |=
+                if is_closed { delay.may_have_timed_out(now, socket, &port.control_pulse) } else { !delay.reads_ahead };
+        }
         match port.backend.node().reports().standing(delay.began, now) {
             _ if is_closed && delay.has_waited && !mutant!("late_write_of_a_closed_client_starts") => {
                 Writes::Refuse(Lateness::ClientHasClosed)
