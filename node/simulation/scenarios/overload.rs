@@ -234,6 +234,15 @@ fn a_node_lists_its_keys_for_one_client_at_a_time() {
 }
 
 #[test]
+fn a_pipeline_of_listings_lets_another_client_have_its_turn() {
+    let (mut cluster, _) = cluster_with_keys(19);
+    let pipeline = cluster.send_lines(0, &["KEYS nothing"; 100].join("\n"));
+    cluster.run_for(5);
+    assert_eq!(cluster.ask(0, "KEYS nothing"), Reply::Array(Vec::new()));
+    assert!(cluster.read_bytes(pipeline).len() < 10 * "*0\r\n".len());
+}
+
+#[test]
 fn unlike_a_write_a_slow_read_waits_no_longer_because_its_client_has_closed_at_once() {
     let (mut cluster, _) = cluster_with_keys(18);
     let waiting = [0; 400].map(|host| cluster.send_lines(host, "KEYS nothing"));

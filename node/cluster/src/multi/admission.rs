@@ -96,6 +96,7 @@ impl Router {
     /// Waits until no other `KEYS` of this node runs.
     pub(super) async fn begin_listing(&mut self) -> Result<(), Reply> {
         if !mutant!("listings_run_all_at_once") {
+            let _next = self.wait_for_slot(&self.task_resources.slow_tasks.next_listing).await?;
             self.slot = Some(self.wait_for_slot(&self.task_resources.slow_tasks.listing).await?);
         }
         Ok(())

@@ -23,14 +23,16 @@ pub(crate) struct SlowTasks {
     pub(crate) slots: Arc<Semaphore>,
     /// The only slot for `KEYS`, which keeps all members busy, and would soon hold each of the other slots.
     pub(crate) listing: Arc<Semaphore>,
+    /// Only its holder may take that slot. Otherwise the next `KEYS` of a pipeline would, before any waiter wakes up.
+    pub(crate) next_listing: Arc<Semaphore>,
     /// Until this time, clients count as impatient. In [`Millis`].
     impatient_until: AtomicU64,
 }
 
 impl Default for SlowTasks {
     fn default() -> Self {
-        let [slots, listing] = [2, 1].map(|count| Arc::new(Semaphore::new(count)));
-        Self { slots, listing, impatient_until: AtomicU64::new(0) }
+        let [slots, listing, next_listing] = [2, 1, 1].map(|count| Arc::new(Semaphore::new(count)));
+        Self { slots, listing, next_listing, impatient_until: AtomicU64::new(0) }
     }
 }
 

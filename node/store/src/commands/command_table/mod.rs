@@ -230,7 +230,7 @@ impl Command {
         !matches!(self.category, "string" | "keyspace" | "transaction") && !self.flags.contains(&"fast")
     }
 
-    /// Whether nothing is lost if the command doesn't run. `EXEC` and `SCRIPT` have the row of a read, whatever they do.
+    /// Whether nothing is lost if the command doesn't run. `EXEC` and `SCRIPT` always have the row of a read.
     pub fn only_reads(&self) -> bool {
         self.access == Access::Read && !matches!(self.category, "scripting" | "transaction")
     }
