@@ -246,7 +246,9 @@ fn a_pipeline_of_listings_lets_another_client_have_its_turn() {
 fn unlike_a_write_a_slow_read_waits_no_longer_because_its_client_has_closed_at_once() {
     let (mut cluster, _) = cluster_with_keys(18);
     let waiting = [0; 400].map(|host| cluster.send_lines(host, "KEYS nothing"));
-    waiting.iter().for_each(|socket| cluster.end_input(*socket));
+    for socket in waiting {
+        cluster.end_input(socket);
+    }
     let times_out = cluster.send_lines(0, "KEYS nothing");
     cluster.run_for(400);
     cluster.close_socket(times_out);
