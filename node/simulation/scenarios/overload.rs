@@ -234,12 +234,21 @@ fn a_node_lists_its_keys_for_one_client_at_a_time() {
 }
 
 #[test]
-fn a_pipeline_of_listings_lets_another_client_have_its_turn() {
-    let (mut cluster, _) = cluster_with_keys(19);
-    let pipeline = cluster.send_lines(0, &["KEYS nothing"; 100].join("\n"));
-    cluster.run_for(5);
-    assert_eq!(cluster.ask(0, "KEYS nothing"), Reply::Array(Vec::new()));
-    assert!(cluster.read_bytes(pipeline).len() < 10 * "*0\r\n".len());
+fn pipelines_of_slow_tasks_let_another_client_have_its_turn() {
+    // Only the round trips take simulated time.
+    let script = "for n = 1, 1000000 do end redis.call('EXISTS', 'a', 'b', 'c', 'd') return {}";
+    for (command, slots) in [(&["KEYS", "nothing"][..], 1), (&["EVAL", script, "0"], 2)] {
+        let (mut cluster, _) = cluster_with_keys(19);
+        let mut send = |times| {
+            let socket = cluster.open_socket(0, usize::MAX);
+            cluster.send_bytes(socket, encoded(command).repeat(times).as_bytes());
+            socket
+        };
+        let pipelines: Vec<_> = (0..slots).map(|_| send(100)).collect();
+        let single = send(1);
+        assert_eq!(cluster.replies(single, 1), [Reply::Array(Vec::new())]);
+        assert!(pipelines.iter().all(|socket| cluster.read_bytes(*socket).len() < 10 * "*0\r\n".len()), "{command:?}");
+    }
 }
 
 #[test]

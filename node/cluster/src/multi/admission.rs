@@ -1,8 +1,7 @@
 //! Makes a task wait for memory (rules M5 and M7) and for its turn among slow tasks (rule M6, slow lane).
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{pin::pin, time::Duration};
 
-use async_lock::{Semaphore, SemaphoreGuardArc};
 use mizuya_limits::Claim;
 use mizuya_settings::memory::TASKS;
 use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, entries::MIN_SHARED_VALUE, resp::Reply};
@@ -16,7 +15,10 @@ use crate::{
         MAX_QUEUE_WAIT,
         errors::{given_up, growing_too_fast, too_busy},
     },
-    task_resources::slow_tasks::MAX_WAIT,
+    task_resources::{
+        slots::{Permit, Slots},
+        slow_tasks::MAX_WAIT,
+    },
 };
 
 /// Poll interval of a task that waits for memory held by other tasks.
@@ -80,7 +82,7 @@ impl Router {
     /// Waits until few other slow tasks run. The task gives up its memory for that, and an attempt fails.
     pub(super) async fn begin_slow_work(&mut self) -> Result<(), Reply> {
         self.mailbox.lock().is_slow = true;
-        self.slot = self.slot.take().or_else(|| self.task_resources.slow_tasks.slots.try_acquire_arc());
+        self.slot = self.slot.take().or_else(|| self.task_resources.slow_tasks.slots.try_acquire());
         if self.slot.is_some() || mutant!("slow_tasks_run_all_at_once") {
             return Ok(());
         }
@@ -96,16 +98,15 @@ impl Router {
     /// Waits until no other `KEYS` of this node runs.
     pub(super) async fn begin_listing(&mut self) -> Result<(), Reply> {
         if !mutant!("listings_run_all_at_once") {
-            let _next = self.wait_for_slot(&self.task_resources.slow_tasks.next_listing).await?;
             self.slot = Some(self.wait_for_slot(&self.task_resources.slow_tasks.listing).await?);
         }
         Ok(())
     }
 
-    pub(super) async fn wait_for_slot(&self, slots: &Arc<Semaphore>) -> Result<SemaphoreGuardArc, Reply> {
+    pub(super) async fn wait_for_slot(&self, slots: &Slots) -> Result<Permit, Reply> {
         self.mailbox.lock().is_slow = true;
         let since = self.clock().now;
-        let mut slot = pin!(slots.acquire_arc());
+        let mut slot = pin!(slots.acquire());
         loop {
             let acquired = self.until(self.clock() + SLOT_POLL, slot.as_mut()).await;
             self.check_wait(Stage::Refusable, since)?;

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use async_lock::SemaphoreGuardArc;
 use bytes::{Bytes, BytesMut};
 use mizuya_limits::Reservation;
 use mizuya_settings::Isolation;
@@ -37,6 +36,7 @@ use crate::{
     task_resources::{
         TaskResources,
         attempts::{Commit, CommitOutcome},
+        slots::Permit,
         stepwise::StepwiseOperation,
     },
 };
@@ -97,7 +97,7 @@ pub(super) struct Router {
     pub(super) permissions: Option<Bytes>,
     pub(super) memory: Reservation,
     /// Held by a slow task.
-    pub(super) slot: Option<SemaphoreGuardArc>,
+    pub(super) slot: Option<Permit>,
     /// The whole time slices for which a script has computed without a command.
     pub(super) script_slices: u32,
     stepwise: Option<StepwiseOperation>,

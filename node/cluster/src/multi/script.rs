@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use async_lock::SemaphoreGuardArc;
 use bytes::Bytes;
 use mizuya_script::{Limits, ReplyUse, SOURCE_COPIES, ScriptProgress, Suspendable};
 use mizuya_settings::memory::EVAL_SCRIPTS;
@@ -32,6 +31,7 @@ use crate::{
         MAX_ATOMIC_SCRIPT_TIME,
         known_scripts::KnownScript,
         running_scripts::{LEAST_HEAP, SlowScript, interpreter_copies},
+        slots::Permit,
     },
 };
 
@@ -217,7 +217,7 @@ fn first_heap(router: &Router, most: usize) -> usize {
 }
 
 /// Waits until the node may run one more script.
-async fn wait_for_interpreter(router: &mut Router) -> Result<SemaphoreGuardArc, Reply> {
+async fn wait_for_interpreter(router: &mut Router) -> Result<Permit, Reply> {
     let task_resources = router.task_resources.clone();
     let scripts = &task_resources.running_scripts;
     if router.attempt.is_none() {
@@ -225,7 +225,7 @@ async fn wait_for_interpreter(router: &mut Router) -> Result<SemaphoreGuardArc, 
         router.slot.take_if(|_| router.script_slices == 0);
         return router.wait_for_slot(&scripts.unisolated).await;
     }
-    router.until(router.clock() + MAX_SLOT_WAIT, scripts.isolated.acquire_arc()).await.ok_or_else(|| {
+    router.until(router.clock() + MAX_SLOT_WAIT, scripts.isolated.acquire()).await.ok_or_else(|| {
         router.mailbox.lock().is_slow = true;
         router.fail(Failure::NotNow);
         too_busy()

@@ -6,6 +6,7 @@ pub(crate) mod known_scripts;
 pub(crate) mod memory;
 pub mod report;
 pub(crate) mod running_scripts;
+pub(crate) mod slots;
 pub(crate) mod slow_tasks;
 pub(crate) mod stepwise;
 
@@ -146,9 +147,9 @@ impl TaskResources {
         self.host.get_or_init(|| host);
     }
 
-    /// Lets more slow tasks run at once on a node with several threads. Call this only once.
+    /// Lets more slow tasks run at once on a node with several threads. Call this before any task runs.
     pub fn set_threads(&self, threads: usize) {
-        self.slow_tasks.slots.add_permits(threads.saturating_sub(1));
+        self.slow_tasks.slots.resize(threads + 1);
     }
 
     pub(crate) fn authorize(&self) -> Option<Authorize> {

@@ -9,11 +9,12 @@ use std::{
     time::Duration,
 };
 
-use async_lock::Semaphore;
 use mizuya_limits::{LARGE_BLOCK, Pool, Reservation, Room};
 use mizuya_script::SOURCE_COPIES;
 use mizuya_store::{clock::Millis, commands::request::footprint, resp::Reply};
 use parking_lot::Mutex;
+
+use super::slots::Slots;
 
 /// Maximum number of concurrent isolated scripts. Each has an interpreter and a stack.
 const MAX_ISOLATED: usize = 64;
@@ -39,8 +40,8 @@ pub(crate) fn interpreter_copies(source: &[u8], keys: &[impl AsRef<[u8]>], args:
 }
 
 pub(crate) struct RunningScripts {
-    pub(crate) isolated: Arc<Semaphore>,
-    pub(crate) unisolated: Arc<Semaphore>,
+    pub(crate) isolated: Slots,
+    pub(crate) unisolated: Slots,
     slow: Mutex<Vec<Weak<SlowScript>>>,
     /// Until this time, only short scripts run under a partition's lock.
     rests_until: AtomicU64,
@@ -101,8 +102,8 @@ impl SlowScript {
 impl Default for RunningScripts {
     fn default() -> Self {
         Self {
-            isolated: Arc::new(Semaphore::new(MAX_ISOLATED)),
-            unisolated: Arc::new(Semaphore::new(MAX_UNISOLATED)),
+            isolated: Slots::new(MAX_ISOLATED),
+            unisolated: Slots::new(MAX_UNISOLATED),
             slow: Mutex::default(),
             rests_until: AtomicU64::new(0),
             runaway: Remembered::new(WITHOUT_OVERTIME),

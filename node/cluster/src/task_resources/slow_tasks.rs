@@ -3,16 +3,13 @@
 //! Tasks yield to each other, so a crowd of them would all end together, after their clients have timed out.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-use async_lock::Semaphore;
 use mizuya_store::clock::Millis;
 
+use super::slots::Slots;
 use crate::replica::MAX_QUEUE_WAIT;
 
 /// How long a task waits for a slot or for memory, if all clients are patient.
@@ -20,19 +17,16 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_mins(2);
 
 pub(crate) struct SlowTasks {
     /// One for each thread, and one more, because a task also waits for other members.
-    pub(crate) slots: Arc<Semaphore>,
+    pub(crate) slots: Slots,
     /// The only slot for `KEYS`, which keeps all members busy, and would soon hold each of the other slots.
-    pub(crate) listing: Arc<Semaphore>,
-    /// Only its holder may take that slot. Otherwise the next `KEYS` of a pipeline would, before any waiter wakes up.
-    pub(crate) next_listing: Arc<Semaphore>,
+    pub(crate) listing: Slots,
     /// Until this time, clients count as impatient. In [`Millis`].
     impatient_until: AtomicU64,
 }
 
 impl Default for SlowTasks {
     fn default() -> Self {
-        let [slots, listing, next_listing] = [2, 1, 1].map(|count| Arc::new(Semaphore::new(count)));
-        Self { slots, listing, next_listing, impatient_until: AtomicU64::new(0) }
+        Self { slots: Slots::new(2), listing: Slots::new(1), impatient_until: AtomicU64::new(0) }
     }
 }
 
