@@ -191,10 +191,11 @@ pub(super) async fn run_random(target: &Target) -> Result<()> {
 pub(super) async fn overload(target: &Target) -> Result<()> {
     let list = Work::List(1000);
     let mix = [Work::Intersect(100_000), Work::Combine(20_000), Work::Compute(1_000_000), list].map(|work| (150, work));
+    let has_millions = target.count_keys().await? > 2_000_000;
     for mix in [&mix[..], &[(600, list)]] {
         let run = async |crowd: &Crowd| {
-            // In a large cache, the round trips of a `KEYS` wait for the other commands beyond its timeout.
-            let may_be_late = mix.len() > 1 && matches!(crowd.work, Work::List(_));
+            // With millions of keys, the round trips of a `KEYS` wait for the other commands beyond its timeout.
+            let may_be_late = has_millions && mix.len() > 1 && matches!(crowd.work, Work::List(_));
             ensure!(
                 crowd.run_impatiently(target).await? > 0 || may_be_late,
                 "no client has received {}",

@@ -37,6 +37,7 @@ use mizuya_store::{
     commands::{self, Args, CommandOutcome, Context, Database, FillBudget, Route, Samples, borrow_args, command_table},
     compression::{Dictionary, RuleId},
     entries::Store,
+    partition::Partition,
     resp::{Limits, Protocol, Reply, Request, RequestParser},
     rules,
     version::Version,
@@ -103,18 +104,8 @@ fn execute(args: &Args<'_>, store: &mut Store) {
     {
         Err(error) => error,
         Ok((_, Route::Connection)) => Reply::OK,
-        Ok((_, Route::Scan(scan))) => {
-            for (_, request) in scan.next_requests() {
-                execute_scan(&borrow_args(&request), store, &context);
-            }
-            Reply::OK
-        }
-        Ok((_, Route::AllKeys(keys))) => {
-            for (_, request) in keys.next_requests() {
-                execute_scan(&borrow_args(&request), store, &context);
-            }
-            Reply::OK
-        }
+        Ok((_, Route::Scan(scan))) => execute_scans(&scan.next_requests(), store, &context),
+        Ok((_, Route::AllKeys(keys))) => execute_scans(&keys.next_requests(), store, &context),
         Ok((command, _)) => commands::execute(command, args, store, &context, &mut outcome),
     };
     for change in &outcome.changes {
@@ -125,10 +116,14 @@ fn execute(args: &Args<'_>, store: &mut Store) {
     }
 }
 
-fn execute_scan(args: &Args<'_>, store: &mut Store, context: &Context<'_>) {
-    if let Ok(command) = command_table::lookup(args) {
-        commands::execute(command, args, store, context, &mut CommandOutcome::default());
+fn execute_scans(requests: &[(Partition, Vec<Bytes>)], store: &mut Store, context: &Context<'_>) -> Reply {
+    for (_, request) in requests {
+        let args = borrow_args(request);
+        if let Ok(command) = command_table::lookup(&args) {
+            commands::execute(command, &args, store, context, &mut CommandOutcome::default());
+        }
     }
+    Reply::OK
 }
 
 /// Sends the input as a client to a node with users and TLS. The user `default` has the password `one`.

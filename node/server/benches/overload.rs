@@ -19,6 +19,8 @@ const OVERLOAD: f64 = 10.0;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// A server that executes all that its clients have given up would keep a later command waiting for ten minutes.
 const LONGEST_WAIT: Duration = Duration::from_secs(30);
+/// How long clients wait for their last reply. One that closes at once has not given up, and its write must still run.
+const LAST_WAIT: Duration = Duration::from_millis(500);
 const KEYS: usize = 3000;
 const MEMBERS: usize = 240_000;
 const GET_EVERY: Duration = Duration::from_millis(10);
@@ -47,6 +49,7 @@ fn main() {
             Cluster::new(3).with(|it| Settings { partitions: 256, max_memory: Some(1 << 30), ..it }).started();
         let addresses = [1, 2, 3].map(|member| cluster.client_address(member));
         println!("| {name} | Mizuya | {} |", measure(&addresses, command, duration));
+        assert_eq!(workload::count(cluster.client(1), 0..KEYS), KEYS);
         drop(cluster);
         let valkey = Redis::start_with(&["--tcp-backlog", "4096"]);
         println!("| {name} | Valkey | {} |", measure(&[valkey.address()], command, duration));
@@ -73,7 +76,6 @@ fn measure(addresses: &[SocketAddr], command: &str, duration: Duration) -> Strin
         let slow = get.and_then(|_| time(&mut late, command));
         let mut waits = reader.join().unwrap();
         waits.sort_by_key(|wait| wait.unwrap_or(LONGEST_WAIT));
-        assert!(slow.is_none() || workload::count(late, 0..KEYS) == KEYS);
         let useful = 100.0 * (alone * replies).div_duration_f64(duration);
         let text = |wait: Option<_>| wait.map_or(format!("over {LONGEST_WAIT:?}"), |it: Duration| format!("{it:.1?}"));
         let cells = [waits[waits.len() / 2], waits[waits.len() - 1], get, slow].map(text).join(" | ");
@@ -103,8 +105,7 @@ fn read_until(mut client: Client, end: Instant) -> Vec<Option<Duration>> {
 
 /// Repeats a command, on a new connection after each timeout. Returns the number of results that came in time.
 fn ask_until(address: SocketAddr, command: &str, end: Instant) -> u32 {
-    let timeout =
-        || end.checked_duration_since(Instant::now()).map(|left| left.min(TIMEOUT) + Duration::from_micros(1));
+    let timeout = || end.checked_duration_since(Instant::now()).map(|left| (left + LAST_WAIT).min(TIMEOUT));
     let request = format!("{command}\r\n");
     let mut results = 0;
     while let Some(left) = timeout() {
@@ -116,7 +117,7 @@ fn ask_until(address: SocketAddr, command: &str, end: Instant) -> u32 {
             let Some(Ok(reply)) = replies.next() else { break };
             let is_result = reply == format!(":{MEMBERS}");
             assert!(is_result || reply.starts_with("-OVERLOADED"), "{reply}");
-            results += u32::from(is_result);
+            results += u32::from(is_result && Instant::now() <= end);
         }
     }
     results
