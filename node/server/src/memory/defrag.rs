@@ -51,6 +51,10 @@ impl Defrag {
         Self { round: None, paused_until: Instant::now(), former_waste: 0, scanned_at: [0; 2] }
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.round.is_some()
+    }
+
     /// Works for one time slice, if a process with `resident` bytes needs it.
     pub(super) fn run_slice(&mut self, node: &Node, headroom: &Headroom, resident: u64) -> Slice {
         let entries = node.memory().bytes();

@@ -7,7 +7,7 @@ use mizuya_limits::{Allocated, Allowance};
 use mizuya_session::{LogLimit, Port, memory::ClientMemory};
 use mizuya_settings::Settings;
 use mizuya_store::clock::Millis;
-use tokio::{sync::watch, time::timeout};
+use tokio::{sync::watch, task::yield_now, time::timeout};
 
 use super::{
     allocator::return_free_memory,
@@ -101,7 +101,12 @@ impl Watch {
     pub(crate) async fn run(mut self) {
         loop {
             let pause = self.check().await;
-            until_next(pause).await;
+            // Waiting writes need the pages that the round will free, and are refused after 2 s.
+            if self.defrag.is_running() && self.engine.node().memory().room().stops_writes() {
+                yield_now().await;
+            } else {
+                until_next(pause).await;
+            }
         }
     }
 

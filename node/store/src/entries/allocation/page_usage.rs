@@ -13,6 +13,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use hashbrown::HashMap;
 
 use super::{allocated_size, page_size};
 
@@ -30,7 +31,7 @@ const VISIT_WORK: u64 = 256;
 pub struct PageUsage {
     pass: Pass,
     /// Live bytes of all pages in the first pass, and of the chosen pages in the second.
-    pages: BTreeMap<Page, u64>,
+    pages: HashMap<Page, u64>,
     step_work: u64,
     moved_bytes: u64,
 }
@@ -42,7 +43,7 @@ enum Pass {
     Move,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Page {
     /// The address, divided by the page's size.
     number: u64,
@@ -71,7 +72,7 @@ impl PageUsage {
             *waste_by_block_size.entry(page.block_size).or_default() += u64::from(page.size) - live;
         }
         sparse.retain(|(page, _)| waste_by_block_size[&page.block_size] >= MIN_FREED_PAGES * u64::from(page.size));
-        sparse.sort_by_key(percent);
+        sparse.sort_by_key(|page| (percent(page), page.0.number));
         let mut selected = 0;
         let mut waste = 0;
         for (page, live) in sparse {
