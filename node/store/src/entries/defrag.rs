@@ -21,8 +21,8 @@ impl Store {
     pub fn defragment(&mut self, mut cursor: DefragCursor, usage: &mut PageUsage) -> Option<DefragCursor> {
         usage.begin_step();
         loop {
+            self.table.bucket(cursor.bucket + 1).iter().for_each(EntryBox::prefetch_head);
             let entries = self.table.bucket_vec_mut(cursor.bucket)?;
-            entries.iter().for_each(EntryBox::prefetch_head);
             while let Some(entry) = entries.get_mut(cursor.index) {
                 if usage.is_step_over() {
                     return Some(cursor);

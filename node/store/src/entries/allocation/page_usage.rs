@@ -30,8 +30,9 @@ const VISIT_WORK: u64 = 256;
 #[derive(Debug, Default)]
 pub struct PageUsage {
     pass: Pass,
-    /// Live bytes of all pages in the first pass, and of the chosen pages in the second.
-    pages: HashMap<Page, u64>,
+    pages: HashMap<Page, Content>,
+    /// The bytes of new pages that moved blocks may still take, before only [`Plan::Evacuate`] applies.
+    spare_bytes: u64,
     step_work: u64,
     moved_bytes: u64,
 }
@@ -41,6 +42,20 @@ enum Pass {
     #[default]
     Count,
     Move,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Content {
+    live_bytes: u32,
+    plan: Plan,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Plan {
+    #[default]
+    Keep,
+    Evacuate,
+    EvacuateIntoGaps,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,11 +76,13 @@ impl Page {
 }
 
 impl PageUsage {
-    /// Ends the first pass, and chooses the emptiest pages that have about `max_bytes` of live blocks together. The
-    /// process may grow by that much until the second pass ends. Returns how many bytes all sparse pages waste.
+    /// Ends the first pass, and chooses the emptiest pages. Returns how many bytes all sparse pages waste.
+    ///
+    /// Pages with about `max_bytes` of live blocks are evacuated in any case, and further ones as long as their blocks
+    /// land in the gaps of other pages. The process may grow by 3/2 of `max_bytes` until the second pass ends.
     pub fn select_sparse_pages(&mut self, max_bytes: u64) -> u64 {
         let percent = |(page, live): &(Page, u64)| (live + u64::from(page.block_size)) * 100 / u64::from(page.size);
-        let mut sparse: Vec<_> = std::mem::take(&mut self.pages).into_iter().collect();
+        let mut sparse: Vec<_> = self.pages.iter().map(|(page, it)| (*page, u64::from(it.live_bytes))).collect();
         sparse.retain(|page| percent(page) < SPARSE_BELOW_PERCENT);
         let mut waste_by_block_size = BTreeMap::<u32, u64>::new();
         for (page, live) in &sparse {
@@ -73,15 +90,19 @@ impl PageUsage {
         }
         sparse.retain(|(page, _)| waste_by_block_size[&page.block_size] >= MIN_FREED_PAGES * u64::from(page.size));
         sparse.sort_by_key(|page| (percent(page), page.0.number));
-        let mut selected = 0;
-        let mut waste = 0;
+        let waste = sparse.iter().map(|(page, live)| u64::from(page.size) - live).sum();
+        let (mut selected, mut freed) = (0, 0);
         for (page, live) in sparse {
-            waste += u64::from(page.size) - live;
-            if selected < max_bytes {
-                selected += live;
-                self.pages.insert(page, live);
+            // Freeing all the waste would take every gap, and the allocator doesn't offer those of nearly full pages.
+            if selected >= max_bytes && freed >= waste / 4 * 3 {
+                break;
             }
+            let plan = if selected < max_bytes { Plan::Evacuate } else { Plan::EvacuateIntoGaps };
+            selected += live;
+            freed += u64::from(page.size);
+            self.pages.entry(page).or_default().plan = plan;
         }
+        self.spare_bytes = max_bytes / 2;
         self.pass = Pass::Move;
         waste
     }
@@ -108,19 +129,25 @@ impl PageUsage {
     pub(crate) fn visit(&mut self, address: usize, bytes: usize, reallocate: impl FnOnce() -> usize) {
         self.step_work += VISIT_WORK;
         let Some(page) = Page::of(address, bytes) else { return };
-        let block_size = u64::from(page.block_size);
         match self.pass {
-            Pass::Count => *self.pages.entry(page).or_default() += block_size,
-            Pass::Move if self.pages.contains_key(&page) => {
+            Pass::Count => self.pages.entry(page).or_default().live_bytes += page.block_size,
+            Pass::Move if self.is_evacuated(page) => {
                 // The allocator is filling the target page, so the blocks in that page can stay.
-                if let Some(target) = Page::of(reallocate(), bytes) {
-                    self.pages.remove(&target);
+                if let Some(target) = Page::of(reallocate(), bytes)
+                    && self.pages.insert(target, Content::default()).is_none()
+                {
+                    self.spare_bytes = self.spare_bytes.saturating_sub(target.size.into());
                 }
-                self.step_work += block_size;
-                self.moved_bytes += block_size;
+                self.step_work += u64::from(page.block_size);
+                self.moved_bytes += u64::from(page.block_size);
             }
             Pass::Move => {}
         }
+    }
+
+    fn is_evacuated(&self, page: Page) -> bool {
+        let plan = self.pages.get(&page).map_or(Plan::Keep, |content| content.plan);
+        plan == Plan::Evacuate || plan == Plan::EvacuateIntoGaps && self.spare_bytes > 0
     }
 
     pub(crate) fn visit_bytes(&mut self, bytes: &mut Bytes) {
@@ -159,7 +186,8 @@ mod tests {
 
     impl PageUsage {
         /// Returns a second pass that moves the blocks of all counted pages.
-        pub(crate) fn select_all(self) -> Self {
+        pub(crate) fn select_all(mut self) -> Self {
+            self.pages.values_mut().for_each(|content| content.plan = Plan::Evacuate);
             Self { pass: Pass::Move, ..self }
         }
     }
@@ -193,6 +221,17 @@ mod tests {
             assert_eq!(visit(&mut usage, blocks, target), [0; 6]);
             assert_eq!(usage.select_sparse_pages(max_blocks << 10), (4 * 64 - 72) << 10);
             assert_eq!(visit(&mut usage, blocks, target), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn further_pages_are_evacuated_only_while_that_takes_no_new_ones() {
+        let blocks = [2, 10, 20, 30, 40, 40];
+        for (target, expected) in [(5, [2, 10, 20, 0, 0, 0]), (99, [2, 0, 0, 0, 0, 0])] {
+            let mut usage = PageUsage::default();
+            visit(&mut usage, blocks, target);
+            usage.select_sparse_pages(2 << 10);
+            assert_eq!(visit(&mut usage, blocks, target), expected);
         }
     }
 
