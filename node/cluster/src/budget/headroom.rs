@@ -15,7 +15,10 @@ use mizuya_limits::{Allocated, Allowance, Claimed};
 use mizuya_settings::memory::headroom;
 use mizuya_store::clock::Millis;
 
-use super::short_lived::{RecentMinimum, Sample, ShortLived};
+use super::{
+    short_lived::{RecentMinimum, Sample, ShortLived},
+    write_pace::WritePace,
+};
 
 // The thresholds are thousandths of the headroom that the process uses, beyond the budget of its entries.
 /// Below this, the budget is restored.
@@ -95,6 +98,7 @@ pub struct Headroom {
     last_claim: Option<Millis>,
     in_transit: u64,
     unread_replies: u64,
+    pace: WritePace,
 }
 
 /// The progress of a process towards a lower limit.
@@ -125,6 +129,7 @@ impl Headroom {
             last_claim: None,
             in_transit: 0,
             unread_replies: 0,
+            pace: WritePace::default(),
         }
     }
 
@@ -278,6 +283,13 @@ impl Headroom {
             ceiling: for_claims as usize,
             stops_writes: self.left_for_writes(resident) == 0,
         }
+    }
+
+    /// Whether writes must wait for a moment, so that the memory which is left lasts until a round of defragmentation
+    /// ends.
+    pub fn pauses_writes(&mut self, resident: u64, is_defragmenting: bool, now: Millis) -> bool {
+        let is_fragmented = self.is_short(resident.saturating_sub(self.short_lived.bytes()));
+        self.pace.is_pause(is_defragmenting && is_fragmented && self.read_rate(resident) < 1.0, now)
     }
 
     /// Returns the size above which an OOM kill threatens. Long values that were claimed may come closer to it.
@@ -540,6 +552,17 @@ mod tests {
         };
         assert_eq!([920, 935, 940].map(|resident| at(0, resident)), [(100, false), (25, false), (0, true)]);
         assert_eq!([975, 985].map(|resident| at(100, resident)), [(50, false), (0, true)]);
+    }
+
+    #[test]
+    fn writes_get_short_turns_while_a_process_near_its_limit_is_defragmented() {
+        let turns = |burst, resident, is_defragmenting, every| {
+            let mut headroom = after_burst(&[burst]);
+            let mut is_turn = |now: &u64| !headroom.pauses_writes(resident, is_defragmenting, Millis(*now));
+            (0..2100).step_by(every).filter(&mut is_turn).count()
+        };
+        assert_eq!([turns(0, 930, true, 5), turns(0, 930, true, 100)], [20, 3]);
+        assert_eq!([turns(0, 920, true, 5), turns(0, 930, false, 5), turns(80, 930, true, 5)], [420; 3]);
     }
 
     #[test]

@@ -7,3 +7,4 @@ pub mod lottery;
 pub(crate) mod pinned_room;
 pub(crate) mod plan;
 pub mod short_lived;
+mod write_pace;

@@ -193,7 +193,9 @@ impl Watch {
         let is_near_limit = self.headroom.is_near_limit(resident);
         let allowance = self.headroom.allowance(resident);
         let ceiling = allowance.ceiling.saturating_sub(in_kernel as usize);
-        self.engine.node().memory().room().set(Allowance { ceiling, ..allowance });
+        let stops_writes =
+            self.headroom.pauses_writes(resident, self.defrag.is_running(), now) || allowance.stops_writes;
+        self.engine.node().memory().room().set(Allowance { ceiling, stops_writes, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
         self.throttle.allow(self.headroom.read_allowance(resident), self.headroom.read_rate(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
