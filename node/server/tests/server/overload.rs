@@ -1,6 +1,6 @@
 //! More slow commands than the nodes can run (rule M6, slow lane).
 
-use std::thread;
+use std::{net::Shutdown, thread, time::Duration};
 
 use mizuya_testkit::{Client, Network, Process, parse, root::Cgroup, workload};
 
@@ -8,6 +8,19 @@ const KEYS: usize = 3000;
 const MEMBERS: usize = 100_000;
 /// Takes about 40 ms.
 const SCRIPT: &str = r#"EVAL "local n = 0 for i = 1, 3000000 do n = n + i end return 100000" 1 {slow}a"#;
+
+#[test]
+fn a_script_that_only_computes_ends_when_its_client_gives_up() {
+    let network = Network::default();
+    let _node = Process::start(&network.single());
+    network.until_ready(1);
+    let mut client = network.client(1);
+    client.write(b"EVAL \"while true do end\" 0\r\n");
+    thread::sleep(Duration::from_millis(1500));
+    client.socket().shutdown(Shutdown::Write).unwrap();
+    let reply = client.receive().text;
+    assert!(reply.contains("its client has closed"), "{reply}");
+}
 
 #[test]
 fn replies_do_not_wait_for_the_slow_commands_behind_them() {

@@ -293,6 +293,9 @@ impl Connection {
             && !must_close;
         if yields {
             self.stop_waiting_for_memory();
+            if !writes && let Some(wait) = self.read_towards_close(socket) {
+                return Some(Step::Wait(wait));
+            }
             // Writing yields too. Finished replies don't wait for the slow commands behind them.
             return Some(if writes { Step::Write } else { Step::Yield });
         }
@@ -326,6 +329,14 @@ impl Connection {
             None => {}
         }
         true
+    }
+
+    /// Returns a read if the client of a running task has closed. A task that only computes would never wait for one.
+    fn read_towards_close(&mut self, socket: &impl Socket) -> Option<Wait> {
+        let is_wanted = self.is_reading() && self.input.len() < SMALL_COMMAND;
+        let may_end = is_wanted && self.session.waits.blocking_task().is_some_and(Task::depends_on_client);
+        (may_end && socket.is_closed_by_client())
+            .then(|| Wait { timeout: Some(HOLD), ..self.next_read(*READ_BYTES.start(), socket) })
     }
 
     /// Waits a moment with late input, or reads more of it: a client's close arrives only after all that it has sent.
