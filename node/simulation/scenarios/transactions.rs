@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mizuya_limits::Allowance;
 use mizuya_store::{partition::partition_of, resp::Reply};
 
-use super::{failures::hosts_of, isolation::with_keys};
+use super::failures::hosts_of;
 use crate::{
     cluster::Cluster,
     invariants::memory_and_queues_are_bounded,
@@ -370,8 +370,7 @@ fn large_unions_run_through_one_node_at_a_time() {
 #[test]
 fn long_lists_of_keys_are_collected_one_after_another() {
     const KEYS: usize = 4000;
-    let spec = ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES };
-    let (mut cluster, [set, _, other]) = with_keys(Cluster::healthy(spec, 743));
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 743);
     for key in 0..KEYS {
         cluster.begin(0, &words(&format!("SET {key} x")));
         cluster.run_for(1);
@@ -387,16 +386,13 @@ fn long_lists_of_keys_are_collected_one_after_another() {
     assert!(ends.windows(2).all(|pair| pair[1] >= pair[0] + 20), "{ends:?}");
     assert!(cluster.answers.iter().all(|reply| matches!(reply, Reply::Array(keys) if keys.len() == KEYS)));
 
-    // A list also takes turns with other commands that need memory.
-    cluster.ask(0, &format!("SADD {set} {}", "x".repeat(30_000)));
-    cluster.ask(0, &format!("SADD {set} {}", "y".repeat(40_000)));
-    let time_of_union = |cluster: &mut Cluster| {
-        let began = cluster.world.now;
-        assert!(matches!(cluster.ask(0, &format!("SUNION {set} {other}")), Reply::Set(_) | Reply::Array(_)));
-        cluster.world.now - began
-    };
-    let alone = time_of_union(&mut cluster);
-    cluster.send_lines(0, "KEYS *");
-    let longest = (0..40).map(|_| time_of_union(&mut cluster)).max().unwrap();
-    assert!(longest >= alone + 15, "{longest} ms, and {alone} ms alone");
+    // A list reserves all its keys, and not only those of one step.
+    cluster.nodes.node(0).unwrap().memory().room().set(Allowance::UNLIMITED);
+    cluster.begin(0, &words("KEYS *"));
+    let reserved = (0..200).map(|_| {
+        cluster.run_for(1);
+        cluster.nodes.node(0).unwrap().memory().task_bytes()
+    });
+    let most = reserved.max().unwrap();
+    assert!(most >= KEYS * size_of::<Reply>(), "{most}");
 }

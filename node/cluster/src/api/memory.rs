@@ -61,6 +61,11 @@ impl<'a> MemoryApi<'a> {
         self.node.requests.set_total_reply_credit(total_reply_credit);
     }
 
+    /// Returns the bytes that multi-step commands have reserved, without an overdraft (rule M5, memory of tasks).
+    pub fn task_bytes(self) -> usize {
+        self.node.shared.task_resources.memory.pool.reserved()
+    }
+
     /// Drops the replies that are buffered for other members, if they are large. Call this when memory is short.
     pub fn drop_buffered_replies(self, shedding: Shedding, effects: &mut Effects) {
         self.node.requests.drop_buffered_replies(shedding, &self.node.shared, effects);
