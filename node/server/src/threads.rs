@@ -26,7 +26,7 @@ use mizuya_store::clock::Millis;
 use parking_lot::Mutex;
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
-    runtime::{Builder, Handle},
+    runtime::{Builder, Handle, Runtime},
     sync::{Semaphore, SemaphorePermit},
     task::JoinSet,
     time::{Instant, Sleep, sleep_until},
@@ -113,7 +113,30 @@ fn count_for(cores: usize, max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize 
 pub(crate) struct Threads {
     all: Vec<Thread>,
     control: Handle,
+    compute: ComputePool,
     _stop: DropGuard,
+}
+
+/// A runtime of which only the blocking threads are used. They are few, because each keeps the memory it has freed.
+struct ComputePool(Option<Runtime>);
+
+impl ComputePool {
+    fn new(connection_threads: usize) -> io::Result<Self> {
+        // One more than there are slots for slow tasks, so that those can't hold up the short jobs.
+        let threads = connection_threads.max(1) + 2;
+        Builder::new_current_thread()
+            .max_blocking_threads(threads)
+            .thread_name("compute")
+            .build()
+            .map(|it| Self(Some(it)))
+    }
+}
+
+impl Drop for ComputePool {
+    /// Dropping the runtime itself would wait for its jobs, which Tokio forbids in a task.
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
 }
 
 struct Thread {
@@ -153,18 +176,25 @@ impl Threads {
     pub(crate) fn start(count: usize) -> io::Result<Self> {
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
+        let compute = ComputePool::new(count)?;
         if count == 0 {
-            return Ok(Self { all: vec![Thread::new(Handle::current())], control: Handle::current(), _stop: guard });
+            let all = vec![Thread::new(Handle::current())];
+            return Ok(Self { all, control: Handle::current(), compute, _stop: guard });
         }
         let start = |number| start_runtime(format!("connections-{number}"), stop.clone()).map(Thread::new);
         let all = (0..count).map(start).collect::<io::Result<_>>()?;
-        Ok(Self { all, control: start_runtime("control".to_owned(), stop)?, _stop: guard })
+        Ok(Self { all, control: start_runtime("control".to_owned(), stop)?, compute, _stop: guard })
     }
 
     /// The thread for heartbeats, leases, votes and gossip. Its tasks must not wait for commands (rule T13, heartbeats
     /// first).
     pub(crate) fn control(&self) -> &Handle {
         &self.control
+    }
+
+    /// Returns the runtime whose blocking threads compute for tasks.
+    pub(crate) fn compute(&self) -> Handle {
+        self.compute.0.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
     }
 
     /// Returns the number of connection threads. It is at least 1, because the caller's runtime counts if it serves the

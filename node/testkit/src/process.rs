@@ -175,6 +175,10 @@ impl Process {
         line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
     }
 
+    pub fn threads(&self) -> usize {
+        self.of_threads("comm").len()
+    }
+
     /// Counts the threads that serve connections.
     pub fn connection_threads(&self) -> usize {
         self.of_threads("comm").iter().filter(|name| name.starts_with("connections-")).count()

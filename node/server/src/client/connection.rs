@@ -19,7 +19,7 @@ use tokio::{
     io::AsyncWriteExt,
     net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore},
-    task::{JoinSet, spawn_blocking, yield_now},
+    task::{JoinSet, yield_now},
     time::{self, sleep},
 };
 
@@ -266,7 +266,7 @@ impl Driver {
                 load.replies(rows).for_each(|(id, reply)| context.engine.answer(id, reply));
             }),
             Job::Compare(key) => context.loads.loader.compare(&key),
-            Job::Compute(id, job) => drop(spawn_blocking(move || {
+            Job::Compute(id, job) => drop(self.registration.context.compute.spawn_blocking(move || {
                 context.engine.poison().guard(job);
                 context.engine.answer(id, Reply::OK);
             })),

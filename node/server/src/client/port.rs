@@ -14,7 +14,7 @@ use nix::sys::{
     resource::{UsageWho, getrusage},
     time::TimeValLike,
 };
-use tokio::{sync::Semaphore, task::spawn_blocking};
+use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
 use super::{gate::Gate, peers::Peers};
@@ -43,6 +43,7 @@ pub(super) struct PortContext {
     pub(super) throttle: Arc<ReadThrottle>,
     pub(super) gate: Arc<Gate>,
     pub(super) loads: Arc<Loads>,
+    pub(super) compute: Handle,
     /// Ends the listeners and the handshakes.
     pub(super) closed: CancellationToken,
     peers: Peers,
@@ -92,6 +93,7 @@ impl ClientPort {
             throttle,
             gate,
             loads: Arc::new(Loads::new(engine.clone(), threads.least_busy())),
+            compute: threads.compute(),
             closed: CancellationToken::new(),
             peers: Peers::new(engine.clone(), security),
             report_permit: Arc::new(Semaphore::new(1)),

@@ -22,6 +22,27 @@ fn a_script_that_only_computes_ends_when_its_client_gives_up() {
     assert!(reply.contains("its client has closed"), "{reply}");
 }
 
+/// Each thread keeps the memory that it has freed, for which a full node would evict.
+#[test]
+fn a_crowd_that_combines_sets_of_several_slots_gets_few_threads() {
+    let network = Network::default();
+    let node = Process::start(&network.single());
+    network.until_ready(1);
+    let mut clients: Vec<_> = (0..100).map(|_| network.client(1)).collect();
+    // Too large to combine on a connection's thread, and too small for a slot.
+    let members: String = (0..2500).map(|member| format!(" member{member}")).collect();
+    clients[0].expect(&[(&format!("SADD a{members}"), ":2500"), (&format!("SADD b{members}"), ":2500")]);
+    let before = node.threads();
+    for _ in 0..3 {
+        clients.iter().for_each(|client| client.write(b"SINTERCARD 2 a b\r\n"));
+        clients.iter_mut().for_each(|client| _ = client.receive());
+    }
+    clients[0].expect(&[("SINTERCARD 2 a b", ":2500")]);
+    // The pool, and a margin for other work. There are dozens without a pool.
+    let most = before + node.connection_threads() + 8;
+    assert!(node.threads() <= most, "{} threads, and {before} before", node.threads());
+}
+
 #[test]
 fn replies_do_not_wait_for_the_slow_commands_behind_them() {
     let network = Network::default();
