@@ -30,12 +30,16 @@ fn a_crowd_that_combines_sets_of_several_slots_gets_few_threads() {
     network.until_ready(1);
     let mut clients: Vec<_> = (0..100).map(|_| network.client(1)).collect();
     // Too large to combine on a connection's thread, and too small for a slot.
-    let members: String = (0..2500).map(|member| format!(" member{member}")).collect();
-    clients[0].expect(&[(&format!("SADD a{members}"), ":2500"), (&format!("SADD b{members}"), ":2500")]);
+    let members = (0..2500).map(|member| format!("member{member}")).collect::<Vec<_>>().join(" ");
+    clients[0].expect(&[(&format!("SADD a {members}"), ":2500"), (&format!("SADD b {members}"), ":2500")]);
     let before = node.threads();
     for _ in 0..3 {
-        clients.iter().for_each(|client| client.write(b"SINTERCARD 2 a b\r\n"));
-        clients.iter_mut().for_each(|client| _ = client.receive());
+        for client in &clients {
+            client.write(b"SINTERCARD 2 a b\r\n");
+        }
+        for client in &mut clients {
+            client.receive();
+        }
     }
     clients[0].expect(&[("SINTERCARD 2 a b", ":2500")]);
     // The pool, and a margin for other work. There are dozens without a pool.
