@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -119,15 +120,20 @@ impl Crowd {
 
     async fn run(&self, target: &Target) -> Result<()> {
         let clients = RawClient::open_many(&target.addresses, self.clients).await?;
-        let attacks = clients.into_iter().map(async |mut client| repeat(async || self.call(&mut client).await).await);
+        let attacks = (clients.into_iter().zip(target.addresses.iter().cycle()))
+            .map(async |(mut client, address)| repeat(async || self.call(&mut client, *address).await).await);
         try_join_all(attacks).await.map(drop)
     }
 
-    async fn call(&self, client: &mut RawClient) -> Result<()> {
+    async fn call(&self, client: &mut RawClient, address: SocketAddr) -> Result<()> {
         let (expected, rest) = &self.reply;
         client.send(&self.request).await?;
         let line = client.read_line().await?;
         if self.may_be_refused() && is_refusal(&line) {
+            // A node closes the connection if it refuses a command that it has not read to the end.
+            if line.contains("too long for the free memory") {
+                *client = RawClient::open(address).await?;
+            }
             return Ok(());
         }
         ensure!(line == *expected, "received {line:?} instead of {expected:?}");

@@ -71,6 +71,8 @@ pub struct Room {
     stops_writes: AtomicBool,
     claims: Pool,
     largest_claim: AtomicUsize,
+    /// Counts the peers' streams that wait for a claim.
+    waiting_streams: Pool,
     resident: OnceLock<fn() -> u64>,
 }
 
@@ -96,6 +98,7 @@ impl Default for Room {
             stops_writes: false.into(),
             claims: Pool::default(),
             largest_claim: 0.into(),
+            waiting_streams: Pool::default(),
             resident: OnceLock::new(),
         }
     }
@@ -129,6 +132,15 @@ impl Room {
     #[inline]
     pub fn fits(&self, bytes: usize) -> bool {
         bytes < LARGE_BLOCK || bytes <= self.unclaimed()
+    }
+
+    /// Counts a peer's stream as waiting for a claim, until the result is dropped.
+    pub fn count_waiting_stream(&self) -> Reservation {
+        self.waiting_streams.count(1)
+    }
+
+    pub fn has_waiting_stream(&self) -> bool {
+        self.waiting_streams.reserved() > 0
     }
 
     pub fn measure_claims(&self) -> Claimed {

@@ -477,6 +477,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "input_leaves_no_room_for_its_copy",
         "scenarios::long_values::input_that_leaves_no_room_for_its_copy_is_refused_unless_it_has_one_value",
     ),
+    mutant(
+        "long_command_blocks_a_stream",
+        "scenarios::long_values::a_single_value_without_room_yields_to_a_peers_stream",
+    ),
     mutant("long_request_evicts_in_advance", "scenarios::long_values::a_long_request_evicts_only_for_what_it_adds"),
     mutant("slow_pipeline_keeps_its_place", "scenarios::overload::pipelines_of_slow_commands_take_turns"),
     mutant(

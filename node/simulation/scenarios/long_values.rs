@@ -177,6 +177,18 @@ fn input_that_leaves_no_room_for_its_copy_is_refused_unless_it_has_one_value() {
 }
 
 #[test]
+fn a_single_value_without_room_yields_to_a_peers_stream() {
+    let mut hosts = Hosts::new(3);
+    hosts.set_ceiling(hosts.other, 0);
+    let socket = hosts.send(&[&["SET", "{t}value", &"x".repeat(3 * MIB / 2)]]);
+    hosts.cluster.run_for(1500);
+    assert!(hosts.cluster.read_bytes(socket).is_empty());
+    let _waiting = hosts.cluster.nodes.node(hosts.other).unwrap().memory().room().count_waiting_stream();
+    hosts.cluster.run_for(200);
+    assert!(hosts.cluster.read_bytes(socket).starts_with(b"-OVERLOADED"));
+}
+
+#[test]
 fn a_long_request_evicts_only_for_what_it_adds() {
     let mut hosts = Hosts::new(4);
     let long = "x".repeat(3 * MIB / 2);

@@ -2,7 +2,8 @@
 //! M7, room).
 //!
 //! The messages that would free memory may be behind the frame that needs it. So a long forward that doesn't fit is
-//! skipped, and its sender repeats it. For any other frame the node sheds requests, and ends the stream if that fails.
+//! skipped, and its sender repeats it. For any other frame the node sheds requests and refuses its clients' long
+//! commands, and ends the stream if that fails.
 
 use std::{io, time::Duration};
 
@@ -58,6 +59,7 @@ async fn read_claimed(frames: &mut Frames) -> Option<Frame> {
 /// its peer.
 pub(super) async fn claim(engine: &Engine, bytes: usize) -> io::Result<Claim> {
     let end = Instant::now() + MAX_WAIT;
+    let mut waiting = None;
     loop {
         if let Some(claim) = wait_for_claim(engine, bytes).await {
             return Ok(claim);
@@ -66,6 +68,7 @@ pub(super) async fn claim(engine: &Engine, bytes: usize) -> io::Result<Claim> {
             tracing::warn!(bytes, "closing a peer's stream: its next message doesn't fit into the memory limit");
             return Err(io::ErrorKind::OutOfMemory.into());
         }
+        waiting.get_or_insert_with(|| engine.node().memory().room().count_waiting_stream());
         engine.call(|node, clock, _, effects| node.memory().shed_requests(clock, effects));
     }
 }

@@ -445,7 +445,7 @@ impl Connection {
     #[cold]
     fn is_too_long_for_the_room(&self) -> bool {
         self.reservation.as_ref().is_some_and(|reservation| reservation.lacks_room(self.now()))
-            && self.session.exceeds_one_value(self.command_bytes())
+            && !self.session.may_wait_for_eviction(self.command_bytes())
     }
 
     /// Keeps a connection that waits for memory from being shed as stalled.

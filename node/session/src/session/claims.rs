@@ -2,7 +2,10 @@
 
 use mizuya_cluster::Shedding;
 use mizuya_limits::{Claim, LARGE_BLOCK};
-use mizuya_store::resp::{Obstacle, Reply};
+use mizuya_store::{
+    mutant,
+    resp::{Obstacle, Reply},
+};
 
 use super::{CloseState, Dispatch, Session, parsing::ParsedCommand, transactions::TransactionState};
 use crate::backend::Batch;
@@ -31,7 +34,7 @@ impl Session {
     #[cold]
     fn wait_for_room(&mut self, bytes: usize) -> Dispatch {
         let now = self.now();
-        if now < *self.without_room.get_or_insert(now) + Shedding::STALL || !self.exceeds_one_value(bytes) {
+        if now < *self.without_room.get_or_insert(now) + Shedding::STALL || self.may_wait_for_eviction(bytes) {
             self.lacks_room = true;
             return Dispatch::MustWait;
         }
@@ -41,10 +44,11 @@ impl Session {
         Dispatch::Accepted
     }
 
-    /// Whether commands are longer than one with a single value. That one may wait for memory until it counts as
-    /// lasting, and the node evicts for it.
-    pub(crate) fn exceeds_one_value(&self, bytes: usize) -> bool {
-        bytes > self.port.backend.node().max_value() + LARGE_BLOCK
+    /// Whether commands may wait for memory until they count as lasting, and the node evicts for them. A single value
+    /// may, unless a peer's stream needs its memory, because the commands of all clients wait behind that.
+    pub(crate) fn may_wait_for_eviction(&self, bytes: usize) -> bool {
+        let yields = self.port.memory.room.has_waiting_stream() && !mutant!("long_command_blocks_a_stream");
+        bytes <= self.port.backend.node().max_value() + LARGE_BLOCK && !yields
     }
 
     /// Answers a command that has not arrived completely, and closes the connection.
@@ -56,6 +60,6 @@ impl Session {
 }
 
 fn too_long_for_the_room() -> Reply {
-    let reason = "the command or transaction is too long for the free memory; send it in several parts";
+    let reason = "the command or transaction is too long for the free memory; try again later, or in several parts";
     Reply::not_executed(Obstacle::Overloaded, reason)
 }
