@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 const OVERLOAD_TIME: Duration = Duration::from_mins(1);
+const OVERLOAD_MILLICORES: u32 = 500;
+const SAMPLE_TIME: Duration = Duration::from_secs(3);
 /// How long a full node may go on evicting for the keys that were stored, because it waits for their pages.
 const EVICTION_TIME: Duration = Duration::from_secs(5);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,6 +54,8 @@ struct Crowd {
     work: Work,
     /// The keys that were stored for it.
     keys: Vec<String>,
+    /// The CPU time of the command without other crowds, if that was measured.
+    alone: Duration,
 }
 
 impl Crowd {
@@ -110,7 +114,7 @@ impl Crowd {
                 (with_keys(&[b"SINTERCARD", b"2"], &keys), (format!(":{count}"), 0), keys)
             }
         };
-        Ok(Self { clients, request, reply, work, keys })
+        Ok(Self { clients, request, reply, work, keys, alone: Duration::ZERO })
     }
 
     /// Whether the command gets `OVERLOADED` after it has waited for seconds.
@@ -140,8 +144,21 @@ impl Crowd {
         client.skip(*rest).await
     }
 
+    /// Returns the CPU time that one call costs the pods, which use `cores` without it.
+    async fn cost_alone(&self, target: &Target, cores: f64) -> Result<Duration> {
+        let mut client = RawClient::open(target.addresses[0]).await?;
+        let (began, before) = (Instant::now(), cpu_seconds(target).await?);
+        let mut calls = 0;
+        while began.elapsed() < SAMPLE_TIME {
+            self.call(&mut client, target.addresses[0]).await?;
+            calls += 1;
+        }
+        let seconds = cpu_seconds(target).await? - before - cores * began.elapsed().as_secs_f64();
+        Ok(Duration::from_secs_f64(seconds.max(0.0)) / calls)
+    }
+
     /// Runs clients that close their connection after [`CLIENT_TIMEOUT`], and try again. Counts their replies.
-    async fn run_impatiently(&self, target: &Target) -> Result<usize> {
+    async fn run_impatiently(&self, target: &Target) -> Result<u32> {
         let end = Instant::now() + OVERLOAD_TIME;
         let clients = target.addresses.iter().cycle().take(self.clients).map(async |address| {
             let mut replies = 0;
@@ -151,14 +168,16 @@ impl Crowd {
                 let Ok(line) = timeout(CLIENT_TIMEOUT, client.read_line()).await else { continue };
                 let (line, (expected, _)) = (line?, &self.reply);
                 ensure!(line == *expected || is_refusal(&line), "received {line:?}");
-                replies += usize::from(line == *expected);
+                replies += u32::from(line == *expected);
             }
             Ok(replies)
         });
-        let replies: usize = try_join_all(clients).await?.into_iter().sum();
-        println!("    {replies} replies {}", self.reply.0);
-        Ok(replies)
+        Ok(try_join_all(clients).await?.into_iter().sum())
     }
+}
+
+async fn cpu_seconds(target: &Target) -> Result<f64> {
+    Ok(target.info::<f64>("used_cpu_sys").await? + target.info::<f64>("used_cpu_user").await?)
 }
 
 /// A command that locks keys on a very busy node can also time out for their leases.
@@ -172,7 +191,7 @@ fn with_keys(start: &[&[u8]], keys: &[String]) -> Vec<u8> {
 
 /// Runs crowds at once, each given by its number of clients and their work.
 pub(super) async fn run(target: &Target, mix: &[(usize, Work)]) -> Result<()> {
-    run_with(target, mix, None, async |crowd| crowd.run(target).await).await
+    run_with(target, prepare(target, mix).await?, None, async |crowd| crowd.run(target).await).await
 }
 
 /// Replaces a value near the maximum size in each of the ways that copy it.
@@ -189,41 +208,56 @@ pub(super) async fn run_random(target: &Target) -> Result<()> {
     let mix: Vec<_> = (0..random.random_range(1..=3)).map(|_| random_crowd(&mut random)).collect();
     let millicores = [None, Some(250), Some(500), Some(1000)].choose(&mut random).copied().flatten();
     println!("    seed {}: {mix:?}, {millicores:?} millicores", target.seed);
-    let result = run_with(target, &mix, millicores, async |crowd| crowd.run(target).await).await;
+    let crowds = prepare(target, &mix).await?;
+    let result = run_with(target, crowds, millicores, async |crowd| crowd.run(target).await).await;
     result.with_context(|| format!("seed {}", target.seed))
 }
 
 /// Asks for more than ten times the work that the pods can do, first with a mix of commands and then with `KEYS`.
+/// Prints the share of their CPU time that went into replies that came in time, each counted at its cost alone.
 pub(super) async fn overload(target: &Target) -> Result<()> {
     let list = Work::List(1000);
     let mix = [Work::Intersect(100_000), Work::Combine(20_000), Work::Compute(1_000_000), list].map(|work| (150, work));
     let has_millions = target.count_keys().await? > 2_000_000;
     for mix in [&mix[..], &[(600, list)]] {
+        let mut crowds = prepare(target, mix).await?;
+        sleep(EVICTION_TIME).await;
+        let before = cpu_seconds(target).await?;
+        sleep(SAMPLE_TIME).await;
+        let cores = (cpu_seconds(target).await? - before) / SAMPLE_TIME.as_secs_f64();
+        let limit = f64::from(OVERLOAD_MILLICORES) / 1000.0 * target.addresses.len() as f64;
+        println!("    the checked load alone takes {:.0} % of the CPU time", 100.0 * cores / limit);
+        for crowd in &mut crowds {
+            crowd.alone = crowd.cost_alone(target, cores).await?;
+        }
         let run = async |crowd: &Crowd| {
+            let (replies, Crowd { work, alone, .. }) = (crowd.run_impatiently(target).await?, crowd);
+            let percent = 100.0 * (*alone * replies).div_duration_f64(OVERLOAD_TIME) / limit;
+            println!("    {work:?}: {replies} replies of {alone:.0?}, {percent:.0} % of the CPU time");
             // With millions of keys, the round trips of a `KEYS` wait for the other commands beyond its timeout.
             let may_be_late = has_millions && mix.len() > 1 && matches!(crowd.work, Work::List(_));
-            ensure!(
-                crowd.run_impatiently(target).await? > 0 || may_be_late,
-                "no client has received {}",
-                crowd.reply.0
-            );
+            ensure!(replies > 0 || may_be_late, "no client has received {}", crowd.reply.0);
             Ok(())
         };
-        run_with(target, mix, Some(500), run).await?;
+        run_with(target, crowds, Some(OVERLOAD_MILLICORES), run).await?;
     }
     Ok(())
 }
 
-async fn run_with(
-    target: &Target,
-    mix: &[(usize, Work)],
-    millicores: Option<u32>,
-    run: impl AsyncFn(&Crowd) -> Result<()>,
-) -> Result<()> {
+async fn prepare(target: &Target, mix: &[(usize, Work)]) -> Result<Vec<Crowd>> {
     let mut crowds = Vec::new();
     for (number, (clients, work)) in mix.iter().enumerate() {
         crowds.push(Crowd::prepare(target, &format!("crowd{number}"), *clients, *work).await?);
     }
+    Ok(crowds)
+}
+
+async fn run_with(
+    target: &Target,
+    crowds: Vec<Crowd>,
+    millicores: Option<u32>,
+    run: impl AsyncFn(&Crowd) -> Result<()>,
+) -> Result<()> {
     if target.fullness == Fullness::Full {
         sleep(EVICTION_TIME).await;
     }

@@ -1,6 +1,5 @@
 //! Checks that an attack evicts no more than the keys that it stores need.
 
-use super::client::RawClient;
 use super::{Fullness, Target};
 use anyhow::{Result, ensure};
 use std::sync::atomic::Ordering;
@@ -16,12 +15,12 @@ pub(super) struct Evictions {
 
 impl Evictions {
     pub(super) async fn begin(target: &Target) -> Result<Self> {
-        Ok(Self { keys: target.count_keys().await?.max(1), before: count(target).await? })
+        Ok(Self { keys: target.count_keys().await?.max(1), before: target.info("evicted_keys").await? })
     }
 
     /// Returns the percentage of the keys that were evicted since the beginning.
     pub(super) async fn percent(&self, target: &Target) -> Result<f64> {
-        Ok(100.0 * count(target).await?.saturating_sub(self.before) as f64 / self.keys as f64)
+        Ok(100.0 * target.info::<usize>("evicted_keys").await?.saturating_sub(self.before) as f64 / self.keys as f64)
     }
 }
 
@@ -43,14 +42,4 @@ pub(super) fn check(target: &Target, evicted: f64, displaced: f64) -> Result<()>
     let most = if target.fullness == Fullness::Full { displaced + TOLERATED } else { 0.0 };
     ensure!(evicted <= most, "{evicted:.1} % of the keys were evicted, instead of at most {most:.1} %");
     Ok(())
-}
-
-async fn count(target: &Target) -> Result<usize> {
-    let mut client = RawClient::open(target.addresses[0]).await?;
-    client.send(b"INFO stats\r\n").await?;
-    loop {
-        if let Some(count) = client.read_line().await?.strip_prefix("evicted_keys:") {
-            return Ok(count.parse()?);
-        }
-    }
 }

@@ -24,6 +24,7 @@ use mizuya_local_kubernetes::Cluster;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::thread;
@@ -81,6 +82,17 @@ impl Target {
         let mut client = RawClient::open(self.addresses[0]).await?;
         client.expect(b"DBSIZE\r\n", ":").await?;
         Ok(client.read_line().await?.parse()?)
+    }
+
+    /// Returns a field of `INFO`, which covers all pods.
+    async fn info<T: FromStr>(&self, field: &str) -> Result<T> {
+        let mut client = RawClient::open(self.addresses[0]).await?;
+        client.send(b"INFO stats cpu\r\n").await?;
+        loop {
+            if let Some((_, value)) = client.read_line().await?.split_once(':').filter(|(name, _)| *name == field) {
+                return value.parse().map_err(|_| anyhow!("{field} is {value}"));
+            }
+        }
     }
 
     /// Writes ballast into a full cache until it evicts, because an attack displaces ballast and deletes its own keys.
