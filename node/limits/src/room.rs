@@ -8,6 +8,9 @@
 //! Freed memory may be of no use for another size or thread. So until the next measurement, it makes up only for what
 //! was allocated since the last one.
 //!
+//! No kind of memory may take more than a [share](Room::share), so that clients who don't read can't stop those who
+//! write, or the replication.
+//!
 //! Counting afterwards is too late for a block of the size of a value. Such a block is [claimed](Room::claim) first.
 
 use std::sync::{
@@ -65,6 +68,7 @@ impl Allowance {
 
 /// The growth at which a node holds work back.
 pub struct Room {
+    share: AtomicUsize,
     full_at: AtomicIsize,
     exhausted_at: AtomicIsize,
     ceiling: AtomicUsize,
@@ -92,6 +96,7 @@ impl Default for Room {
     fn default() -> Self {
         let [full_at, exhausted_at] = [isize::MAX; 2].map(AtomicIsize::new);
         Self {
+            share: usize::MAX.into(),
             full_at,
             exhausted_at,
             ceiling: usize::MAX.into(),
@@ -105,6 +110,23 @@ impl Default for Room {
 }
 
 impl Room {
+    /// Returns the most bytes that one kind of memory may take, however much is free.
+    #[inline]
+    pub fn share(&self) -> usize {
+        self.share.load(Relaxed)
+    }
+
+    /// Returns the bytes that one kind may take for new work: its share, or nothing while the room is full.
+    #[inline]
+    pub fn share_for_new_work(&self) -> usize {
+        if self.is_full() { 0 } else { self.share() }
+    }
+
+    /// Holders keep what they already have.
+    pub fn set_share(&self, bytes: usize) {
+        self.share.store(bytes, Relaxed);
+    }
+
     pub fn set(&self, allowance: Allowance) {
         self.full_at.store(allowance.new_work as isize, Relaxed);
         self.exhausted_at.store(allowance.begun_work as isize, Relaxed);

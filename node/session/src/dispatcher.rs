@@ -146,7 +146,8 @@ impl<'a, S: Scheduler> Dispatcher<'a, S> {
                     work += PUSH_WORK * out.0.len();
                 }
             });
-            let needs_memory = self.wakeups.unshared_bytes() > MAX_UNSHARED_BYTES || self.port.memory.replies.is_full();
+            let needs_memory =
+                self.wakeups.unshared_bytes() > MAX_UNSHARED_BYTES || self.port.memory.are_replies_at_limit();
             if events.is_empty() || needs_memory {
                 self.let_connections_write().await;
             } else {
@@ -227,7 +228,7 @@ impl<'a, S: Scheduler> Dispatcher<'a, S> {
 
     async fn let_connections_write(&mut self) {
         self.wake_all().await;
-        if self.port.memory.replies.is_full() {
+        if self.port.memory.are_replies_at_limit() {
             // The mailbox limit is low now, and other threads may lag behind this one.
             self.threads.until_woken_tasks_ran().await;
         }

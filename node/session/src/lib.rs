@@ -48,7 +48,7 @@ pub use self::{
     connection::{Connection, Input, LONGEST_REPLY, LateInput, READ_BYTES, Step, Wait},
     jobs::{Job, Load, Query},
     log_limit::LogLimit,
+    memory::MAX_IN_FLIGHT,
     port::Port,
-    session::MAX_IN_FLIGHT,
     socket::{Ages, Ends, Socket, Transport},
 };

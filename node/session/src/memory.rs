@@ -1,8 +1,8 @@
 //! Accounts for the memory that connections hold for their clients: unread replies, unanswered commands and watched
 //! keys.
 //!
-//! All connections share one account per kind. While an account or the node's [`Room`] is full, each connection may
-//! hold only a little, so backpressure slows the slow client and not the others.
+//! Each kind has a [share](Room::share) of the node's [`Room`]. While the share or the room is full, each connection
+//! may hold only a little, so backpressure slows the slow client and not the others.
 //!
 //! Commands are counted as their bytes arrive, not by their announced length. A connection may hold as many bytes as
 //! remain free, so a few clients never take everything: one alone gets half, and three get a quarter each, leaving a
@@ -21,28 +21,24 @@ use std::{
 
 use mizuya_cluster::Shedding;
 use mizuya_limits::{Overdraft, Pool, Reservation, Room};
-use mizuya_settings::memory::CLIENTS;
 use mizuya_store::{clock::Millis, commands::request::LONG_REQUEST, entries::MIN_SHARED_VALUE, mutant};
 
 use crate::long_reads::LongReads;
 
 /// Smaller changes are not charged, so that small connections don't contend on the account.
 const STEP: usize = 16 << 10;
-/// Limit on one client's unread replies, above which its commands are paused: normally, and while the account is full.
+/// Limit on one client's unread replies, above which its commands are paused: normally, and while their share is full.
 /// It is generous, because some clients send a long pipeline before they read.
 pub const MAX_UNREAD: usize = 8 << 20;
 const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
-/// Limit on one client's unanswered requests while that account is full, in bytes. It is small, because one member may
-/// hold requests from the clients of all others.
-const MAX_SENT_WHEN_FULL: usize = 4 << 10;
-/// Limit on the unanswered requests of all clients, in bytes. More would only lengthen queues, in which commands fail.
-const MAX_SENT: usize = 16 << 20;
-/// The most requests in flight that their account admits, and the charge for each, by which 64 make a [`STEP`].
-const MAX_REQUESTS: usize = 16_384;
-pub(crate) const REQUEST_CHARGE: usize = STEP / 64;
-/// While the account is not full, one client may use 1/8 of it.
-const SENT_SHARE: usize = 8;
-const _: () = assert!(MAX_SENT / SENT_SHARE <= LONG_REQUEST, "no command may follow a long request");
+/// A request counts this much besides its own bytes, because its primary copies a shorter value into the reply.
+pub(crate) const REQUEST_CHARGE: usize = MIN_SHARED_VALUE;
+/// Limit on one client's unanswered requests: normally, so that no command follows a long one, and while their share is
+/// full. The latter is small, because one member may hold requests from the clients of all others.
+const MAX_SENT: usize = LONG_REQUEST;
+const MAX_SENT_WHEN_FULL: usize = 4 * REQUEST_CHARGE;
+/// The most unanswered requests that one connection can have.
+pub const MAX_IN_FLIGHT: usize = MAX_SENT / REQUEST_CHARGE;
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
 /// Bytes of commands that every connection may hold without a reservation: normally, and while the room is full.
@@ -55,32 +51,18 @@ const MAX_STALL: Duration = Duration::from_secs(10);
 const SLOWEST: usize = 256 << 10;
 
 /// The memory of one kind that all connections hold together.
+#[derive(Default)]
 pub(crate) struct Account {
     bytes: AtomicUsize,
-    /// The total at which the account is full.
-    limit: AtomicUsize,
-    /// The limit for each connection.
-    most: AtomicUsize,
-    most_when_full: usize,
 }
 
 impl Account {
-    fn new(most_when_full: usize) -> Self {
-        Self { bytes: AtomicUsize::new(0), limit: AtomicUsize::new(0), most: AtomicUsize::new(0), most_when_full }
-    }
-
-    fn resize(&self, limit: usize, most: usize) {
-        self.limit.store(limit, Ordering::Relaxed);
-        self.most.store(most, Ordering::Relaxed);
-    }
-
     /// Updates a connection's charge to `now` bytes. `charged` is its previous charge, capped at 4 GiB.
     #[inline]
     pub(crate) fn charge(&self, charged: &mut u32, now: usize) {
         let now = u32::try_from(now).unwrap_or(u32::MAX);
         if now.abs_diff(*charged) as usize >= STEP || (now == 0 && *charged > 0) {
-            self.bytes.fetch_add(now as usize, Ordering::Relaxed);
-            self.bytes.fetch_sub(*charged as usize, Ordering::Relaxed);
+            self.add((now as usize).wrapping_sub(*charged as usize));
             *charged = now;
         }
     }
@@ -94,20 +76,14 @@ impl Account {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account is
-    /// full, or memory is short.
     #[inline]
-    fn limit(&self, is_short: bool) -> usize {
-        if self.is_full() || is_short { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
-    }
-
-    #[inline]
-    pub(crate) fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= self.limit.load(Ordering::Relaxed)
+    fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 }
 
 /// The accounts of replies and commands.
+#[derive(Default)]
 pub struct ClientMemory {
     pub(crate) replies: Account,
     /// Unanswered requests. Other members may keep them until they can be executed.
@@ -115,8 +91,6 @@ pub struct ClientMemory {
     pub(crate) room: Arc<Room>,
     pub(crate) modest_reads: Arc<LongReads>,
     pub(crate) long_reads: Arc<LongReads>,
-    /// Counts the requests whose replies are not in the output yet, because each costs time in every tick.
-    pub(crate) in_flight: Account,
     /// Bytes received and not yet answered.
     received: Pool,
     /// The same with the overdraft, but without commands that wait for the node to evict.
@@ -127,31 +101,8 @@ pub struct ClientMemory {
 }
 
 impl ClientMemory {
-    /// Creates the accounts. `max_bytes` is the budget of the entries.
-    pub fn new(max_bytes: u64, room: Arc<Room>) -> Self {
-        let memory = Self {
-            replies: Account::new(MAX_UNREAD_WHEN_FULL),
-            requests: Account::new(MAX_SENT_WHEN_FULL),
-            room,
-            modest_reads: Arc::default(),
-            long_reads: Arc::default(),
-            in_flight: Account::new(0),
-            received: Pool::default(),
-            in_transit: Pool::default(),
-            waiting: Pool::default(),
-            watched: Pool::default(),
-        };
-        memory.resize(max_bytes);
-        memory
-    }
-
-    /// Derives the limits from a new `max_memory`. Connections keep what they already hold.
-    pub fn resize(&self, max_bytes: u64) {
-        let limit = CLIENTS.of(max_bytes);
-        self.replies.resize(limit, MAX_UNREAD);
-        self.requests.resize(limit.min(MAX_SENT), limit.min(MAX_SENT) / SENT_SHARE);
-        // A primary copies a value below this size into each reply that it buffers.
-        self.in_flight.resize((limit / MIN_SHARED_VALUE).min(MAX_REQUESTS) * REQUEST_CHARGE, 0);
+    pub fn new(room: Arc<Room>) -> Self {
+        Self { room, ..Self::default() }
     }
 
     /// Returns the bytes of the long commands that are arriving or unanswered.
@@ -161,7 +112,12 @@ impl ClientMemory {
 
     /// Returns the bytes of unread replies.
     pub fn reply_bytes(&self) -> usize {
-        self.replies.bytes.load(Ordering::Relaxed)
+        self.replies.bytes()
+    }
+
+    /// Whether unread replies take their whole share.
+    pub(crate) fn are_replies_at_limit(&self) -> bool {
+        self.replies.bytes() >= self.room.share()
     }
 
     /// Whether clients that stall should give up their memory, because long reads wait for it.
@@ -173,13 +129,14 @@ impl ClientMemory {
     #[inline]
     pub(crate) fn max_unread(&self) -> usize {
         // Otherwise pipelines of short reads would take each byte that the line waits for.
-        self.replies.limit(self.room.is_full() || self.long_reads.has_line())
+        let is_full = self.replies.bytes() >= self.room.share_for_new_work() || self.long_reads.has_line();
+        if is_full { MAX_UNREAD_WHEN_FULL } else { MAX_UNREAD }
     }
 
     /// Returns the bytes of unanswered requests at which a connection stops executing commands.
     #[inline]
     pub(crate) fn max_sent(&self) -> usize {
-        self.requests.limit(self.room.is_full())
+        if self.requests.bytes() >= self.room.share_for_new_work() { MAX_SENT_WHEN_FULL } else { MAX_SENT }
     }
 
     /// Returns the bytes of commands that a connection may hold without a reservation.
@@ -191,18 +148,13 @@ impl ClientMemory {
     /// Returns the bytes that long reads may take without any room. Stalled clients may keep no more than that, or
     /// they would stop all long reads.
     pub(crate) fn least_for_long_reads(&self) -> usize {
-        self.limit() / 2
-    }
-
-    /// Returns the limit that each of the accounts has.
-    pub(crate) fn limit(&self) -> usize {
-        self.replies.limit.load(Ordering::Relaxed)
+        self.room.share() / 2
     }
 
     /// Returns the limit on one connection's queued pushes, so that a subscriber that doesn't read can't fill the
-    /// account.
+    /// share.
     pub(crate) fn push_limit(&self) -> usize {
-        self.max_unread().min(self.limit() / 2)
+        self.max_unread().min(self.room.share() / 2)
     }
 
     /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it. `reserved`
@@ -210,7 +162,7 @@ impl ClientMemory {
     pub(crate) fn window(&self, reserved: usize) -> usize {
         // With more, the other member would take a slow reader for one that has stalled.
         let reserved = reserved.min(MAX_UNREAD_WHEN_FULL);
-        let free = self.limit().saturating_sub(self.reply_bytes()).min(self.room.free());
+        let free = self.room.share().saturating_sub(self.reply_bytes()).min(self.room.free());
         (free / 64).max(reserved).clamp(WINDOW.0, WINDOW.1)
     }
 
@@ -221,7 +173,7 @@ impl ClientMemory {
 
     /// Tries to grow a reservation for `bytes` of watched keys. Waiting wouldn't help: a client may watch forever.
     pub(crate) fn try_watch(&self, reservation: &mut Reservation, bytes: usize) -> bool {
-        reservation.try_grow(bytes.saturating_sub(SMALL_WATCH), self.limit())
+        reservation.try_grow(bytes.saturating_sub(SMALL_WATCH), self.room.share())
     }
 }
 
@@ -251,8 +203,7 @@ impl InputReservation {
 
     /// Tries to grow the reservation to `bytes` in total, without waiting.
     fn try_grow(&mut self, bytes: usize) -> bool {
-        let limit = if self.memory.room.is_full() { 0 } else { self.memory.limit().saturating_sub(bytes) };
-        self.reserved.try_grow(bytes, limit)
+        self.reserved.try_grow(bytes, self.memory.room.share_for_new_work().saturating_sub(bytes))
     }
 
     /// Grows the reservation to `bytes` in total, or queues for the pool's overdraft and returns false. `waker` is
@@ -327,13 +278,18 @@ impl InputReservation {
 mod tests {
     use super::*;
 
-    const MAX_BYTES: u64 = 64 << 20;
     const NOW: Millis = Millis(1000);
-    const LIMIT: usize = CLIENTS.of(MAX_BYTES);
+    const LIMIT: usize = 4 << 20;
+
+    fn memory() -> Arc<ClientMemory> {
+        let memory = ClientMemory::default();
+        memory.room.set_share(LIMIT);
+        Arc::new(memory)
+    }
 
     #[test]
-    fn while_the_account_is_full_each_client_may_hold_only_a_little() {
-        let memory = ClientMemory::new(MAX_BYTES, Arc::default());
+    fn while_a_share_is_full_each_client_may_hold_only_a_little() {
+        let memory = memory();
         let mut one = 0;
         let mut other = 0;
         memory.replies.charge(&mut one, STEP - 1);
@@ -342,32 +298,18 @@ mod tests {
         memory.replies.charge(&mut other, STEP);
         assert_eq!((memory.max_unread(), memory.window(0)), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
         memory.replies.charge(&mut one, 0);
-        assert_eq!((memory.max_unread(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
-        // A full request account does not limit replies.
+        assert_eq!((memory.max_unread(), memory.reply_bytes()), (MAX_UNREAD, STEP));
+        // Requests that fill their share do not limit replies.
         let mut requests = 0;
         memory.requests.charge(&mut requests, LIMIT);
         assert_eq!((memory.max_sent(), memory.max_unread()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
         memory.requests.charge(&mut requests, 0);
-        assert_eq!(memory.max_sent(), LIMIT / SENT_SHARE);
-    }
-
-    #[test]
-    fn a_large_node_has_no_more_requests_in_flight_than_a_small_one() {
-        let memory = ClientMemory::new(16 << 30, Arc::default());
-        memory.requests.charge(&mut 0, MAX_SENT);
-        assert!(memory.requests.is_full());
-    }
-
-    #[test]
-    fn the_replies_to_the_requests_in_flight_of_a_small_node_fit_into_their_primary() {
-        let memory = ClientMemory::new(MAX_BYTES, Arc::default());
-        memory.in_flight.charge(&mut 0, LIMIT / MIN_SHARED_VALUE * REQUEST_CHARGE);
-        assert!(memory.in_flight.is_full());
+        assert_eq!(memory.max_sent(), MAX_SENT);
     }
 
     #[test]
     fn clients_that_stop_in_a_long_command_leave_room_for_others() {
-        let memory = Arc::new(ClientMemory::new(MAX_BYTES, Arc::default()));
+        let memory = memory();
         let share = || InputReservation::new(&memory, NOW);
         let mut one = share();
         let mut other = share();
@@ -389,7 +331,7 @@ mod tests {
 
     #[test]
     fn a_client_that_overdraws_from_its_first_byte_lets_others_have_their_turn() {
-        let memory = Arc::new(ClientMemory::new(MAX_BYTES, Arc::default()));
+        let memory = memory();
         let share = || InputReservation::new(&memory, NOW);
         let mut streaming = share();
         assert!(streaming.grow(LIMIT, Waker::noop(), NOW));
@@ -403,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_client_has_to_go_on_at_a_minimum_rate() {
-        let mut share = InputReservation::new(&Arc::new(ClientMemory::new(MAX_BYTES, Arc::default())), NOW);
+        let mut share = InputReservation::new(&memory(), NOW);
         share.until = NOW;
         share.on_client_progress(SLOWEST, NOW);
         assert_eq!(share.until(), NOW + Duration::from_secs(1));

@@ -52,7 +52,7 @@ impl Port {
         let first_id = (backend.identity().generation.0 % (1 << 20) + 1) << 32;
         let memory = backend.node().memory();
         Self {
-            memory: Arc::new(ClientMemory::new(memory.max_bytes(), memory.room().clone())),
+            memory: Arc::new(ClientMemory::new(memory.room().clone())),
             access,
             clients: Clients::new(first_id),
             command_stats: CommandStats::default(),

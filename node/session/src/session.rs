@@ -46,7 +46,6 @@ use mizuya_store::{
 };
 
 pub(crate) use self::outbox::CloseState;
-pub use self::outbox::MAX_IN_FLIGHT;
 use self::{
     gather::OF_GATHER,
     loads::PendingLoads,
@@ -59,6 +58,7 @@ use self::{
     waits::{OF_TASK, Waits},
 };
 use crate::{
+    MAX_IN_FLIGHT,
     access::Login,
     backend::{Batch, LateReplies, LateReply, Lateness},
     clients::Client,

@@ -88,16 +88,9 @@ pub const EVAL_SCRIPTS: Limit = Limit::of_budget(64, MIB / 8, 8 * MIB);
 /// The dictionaries of compressed values, at which a node trains no more. They count as entries.
 pub const DICTIONARIES: Limit = Limit::of_budget(32, 0, 64 * MIB);
 
-/// Each of four kinds that all clients hold together: unread replies, requests in flight, input and watched keys.
-pub const CLIENTS: Limit = Limit::of_headroom(7, 4 * MIB, 256 * MIB);
-/// The replication logs of all partitions (rule W12, backpressure).
-pub const LOGS: Limit = Limit::of_headroom(7, 4 * MIB, usize::MAX);
-/// Replies that other members send without a fetch (rule M1, long replies).
-pub const REPLY_CREDIT: Limit = Limit::of_headroom(7, 0, 64 * MIB);
-/// The values that multi-step commands hold (rule M5, memory of tasks).
-pub const TASKS: Limit = VALUE;
-/// Changes that wait for their commit (rule X2, private copies).
-pub const UNCOMMITTED: Limit = VALUE;
+/// One kind of short-lived memory, such as replies or unconfirmed changes (rule M7, room). More than the maximum would
+/// only lengthen queues, whose deadlines don't grow with the node.
+pub const SHARE: Limit = Limit::of_headroom(7, 4 * MIB, 64 * MIB);
 /// The subscriptions of a node's clients.
 pub const SUBSCRIPTIONS: Limit = Limit::of_headroom(14, 4 * MIB, 64 * MIB);
 /// One member's channels and prefixes, which all members store. Divide the budget by the number of members first.
@@ -166,11 +159,10 @@ mod tests {
             let budget = entries_budget(limit, None);
             let sum = |limits: &[Limit]| limits.iter().map(|it| it.of(budget) as u64).sum::<u64>();
             // Ordinary commands cost no entry.
-            let traffic = IDLE_NODE + sum(&[CLIENTS, CLIENTS, CLIENTS, LOGS]);
+            let traffic = IDLE_NODE + sum(&[SHARE; 4]);
             assert!(budget + traffic <= limit, "{limit}");
             // With the others at their limits too, memory pressure cuts the budget, to a quarter at most.
-            let others =
-                traffic + sum(&[CLIENTS, REPLY_CREDIT, TASKS, UNCOMMITTED, SUBSCRIPTIONS, INTERESTS, TRACKED_KEYS]);
+            let others = traffic + sum(&[SHARE; 5]) + sum(&[SUBSCRIPTIONS, INTERESTS, TRACKED_KEYS]);
             assert!(budget / 4 + others <= limit, "{limit}");
             let all = others + sum(&[WAITING_KEYS, LOADED_ROWS, HTTP_BODIES]);
             assert!(budget / 4 + all <= limit || limit < 1 << 30, "{limit}");

@@ -268,6 +268,7 @@ fn commands_that_copy_a_long_reply_wait_while_their_primary_has_no_room() {
 #[test]
 fn a_script_that_outgrows_the_room_is_undone_and_waits_while_small_scripts_run() {
     let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, 745);
+    cluster.nodes.node(0).unwrap().memory().room().set_share(1 << 20);
     let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
     let room = cluster.nodes.node(primary).unwrap().memory().room().clone();
     room.set(Allowance { new_work: 0, begun_work: 1 << 20, ..Allowance::UNLIMITED });
@@ -304,7 +305,7 @@ fn a_script_on_the_node_of_its_client_reserves_a_large_heap_before_it_allocates(
     assert_eq!(cluster.read_bytes(hungry), &b":1200000\r\n"[..]);
 }
 
-/// Rule M5, memory of tasks. Each command may copy more than the pool of 1 MiB, although its keys are missing.
+/// Rule M5, memory of tasks. Each command may copy more than a share of 1 MiB, although its keys are missing.
 #[test]
 fn scripts_and_transactions_that_read_many_keys_take_turns() {
     let keys: Vec<_> = (0..300).map(|key| format!("key{key}")).collect();
@@ -316,6 +317,7 @@ fn scripts_and_transactions_that_read_many_keys_take_turns() {
         format!("WATCH other\nMULTI\n{gets}EXEC\n"),
     ] {
         let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 744);
+        cluster.nodes.node(0).unwrap().memory().room().set_share(1 << 20);
         cluster.world.network.extra_delay[1][0] += 40;
         let sockets = [(); 4].map(|()| cluster.open_socket(0, usize::MAX));
         for socket in sockets {

@@ -3,7 +3,6 @@
 use std::{pin::pin, time::Duration};
 
 use mizuya_limits::Claim;
-use mizuya_settings::memory::TASKS;
 use mizuya_store::{clock::Millis, commands::command_table::FEW_ARGS, entries::MIN_SHARED_VALUE, resp::Reply};
 
 use super::{
@@ -70,7 +69,7 @@ impl Router {
     }
 
     fn try_reserve(&mut self, bytes: usize) -> bool {
-        self.task_resources.memory.try_grow(&mut self.memory, bytes, self.task_resources.limit(TASKS))
+        self.task_resources.memory.try_grow(&mut self.memory, bytes)
     }
 
     /// Reserves in advance what the replies to reads with so many arguments may copy.

@@ -23,7 +23,7 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_limits::{Claim, Room};
-use mizuya_settings::memory::{COLLECTION, LOGS, VALUE, pinned_reserve_end};
+use mizuya_settings::memory::{COLLECTION, SHARE, VALUE, pinned_reserve_end};
 use mizuya_store::{
     clock::Millis,
     commands::{
@@ -138,6 +138,7 @@ impl Drop for DeferredCharge<'_> {
 
 impl Partitions {
     pub(crate) fn new(config: &Config, room: Arc<Room>) -> Self {
+        room.set_share(SHARE.of(config.max_bytes));
         let seed = config.hash_seed;
         let default_map = Bytes::copy_from_slice(config.identity.default_map.as_bytes());
         let events = Arc::<Events>::default();
@@ -303,6 +304,7 @@ impl Partitions {
     /// [`Partitions::set_budget`].
     pub(crate) fn set_max_bytes(&self, bytes: u64) {
         let former = self.max_bytes.swap(bytes, Ordering::Relaxed);
+        self.room.set_share(SHARE.of(bytes));
         self.set_budget(self.budget());
         self.is_shrinking.fetch_or(bytes < former, Ordering::Relaxed);
     }
@@ -391,7 +393,7 @@ impl Partitions {
     pub(crate) fn set_log_bytes(&self, bytes: usize) {
         self.log_bytes.store(bytes, Ordering::Relaxed);
         self.has_filled_room.fetch_and(self.room.is_full(), Ordering::Relaxed);
-        if bytes <= self.max_log_bytes() && !self.far_over_budget() {
+        if bytes <= self.room.share() && !self.far_over_budget() {
             let has_room = !self.is_near_limit.load(Ordering::Relaxed) || mutant!("growth_ignores_the_process");
             let settled = if has_room { usize::MAX } else { self.max_value() / SLOW_GROWTH_TICKS };
             self.growth.fetch_sub(self.growth.load(Ordering::Relaxed).min(settled), Ordering::Relaxed);
@@ -443,10 +445,6 @@ impl Partitions {
             && !mutant!("large_values_are_written_without_waiting")
     }
 
-    fn max_log_bytes(&self) -> usize {
-        LOGS.of(self.max_bytes())
-    }
-
     pub(crate) fn log_bytes(&self) -> usize {
         self.log_bytes.load(Ordering::Relaxed)
     }
@@ -454,7 +452,7 @@ impl Partitions {
     /// Returns the current limit of one partition's log, in bytes. It is much lower while the logs together exceed
     /// their share.
     pub(crate) fn log_limit(&self) -> usize {
-        let most = self.max_log_bytes();
+        let most = self.room.share();
         if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
     }
 

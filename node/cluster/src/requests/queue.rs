@@ -25,10 +25,8 @@ use crate::{
     replica::errors::overloaded, topology::Routing,
 };
 
-/// Maximum number of queued requests in all partitions.
-const MAX_QUEUED: usize = 65_536;
-/// The same while the room is exhausted. Even a short request takes up to a kilobyte.
-const MAX_QUEUED_WITHOUT_ROOM: usize = MAX_QUEUED / 8;
+/// The most memory that a short request takes while it is queued.
+const QUEUED_BYTES: usize = 1 << 10;
 /// The [`Backlog::route`] of a forward that is at a relay (rule F3, relayed commands). No outbox has this number.
 const RELAY: u32 = 0;
 
@@ -290,7 +288,7 @@ impl Queues {
     }
 
     pub(super) fn is_full(&self, cx: &CallContext<'_>) -> bool {
-        self.count() >= if cx.shared.partitions.room.is_exhausted() { MAX_QUEUED_WITHOUT_ROOM } else { MAX_QUEUED }
+        self.count() >= cx.shared.partitions.room.share() / QUEUED_BYTES
     }
 
     /// Queues a request, or rejects it with `OVERLOADED` if the queues are full. Calls other than `Release` are

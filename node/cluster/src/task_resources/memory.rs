@@ -16,8 +16,8 @@ pub(crate) struct TaskMemory {
 
 impl TaskMemory {
     /// Grows a reservation to this total size. Returns false if other tasks must finish first.
-    pub(crate) fn try_grow(&self, reservation: &mut Reservation, bytes: usize, limit: usize) -> bool {
-        let limit = if self.room.is_full() { 0 } else { limit };
+    pub(crate) fn try_grow(&self, reservation: &mut Reservation, bytes: usize) -> bool {
+        let limit = self.room.share_for_new_work();
         // A finished task leaves its reply behind, so one after another could still fill the process.
         let may_overdraw = reservation.amount() > 0 || !self.room.is_exhausted();
         bytes <= FREE_BYTES || reservation.try_grow(bytes, limit) || may_overdraw && reservation.try_overdraw()
@@ -31,8 +31,9 @@ mod tests {
     #[test]
     fn small_commands_never_wait() {
         let memory = TaskMemory::default();
+        memory.room.set_share(0);
         let [mut large, mut other] = [(); 2].map(|()| memory.pool.empty());
-        assert!(memory.try_grow(&mut large, 1 << 20, 0) && !memory.try_grow(&mut other, 1 << 20, 0));
-        assert!(memory.try_grow(&mut other, FREE_BYTES, 0));
+        assert!(memory.try_grow(&mut large, 1 << 20) && !memory.try_grow(&mut other, 1 << 20));
+        assert!(memory.try_grow(&mut other, FREE_BYTES));
     }
 }

@@ -190,7 +190,7 @@ fn changes_that_a_copy_does_not_confirm_are_kept_within_a_bound_and_then_writes_
 
 #[test]
 fn requests_that_wait_are_kept_within_a_bound_and_then_refused() {
-    const MOST: u64 = 65_536;
+    const MOST: u64 = 4096;
     let mut net = Net::new(2, MemberQuorum::Fixed(1));
     let partition = net.held_by(1, 0);
     net.cut(0, 1);

@@ -27,7 +27,7 @@ use mizuya_cluster::{
     effects::{Effects, Restart},
 };
 use mizuya_session::Backend;
-use mizuya_settings::{Origin, Settings, memory::REPLY_CREDIT};
+use mizuya_settings::{Origin, Settings, memory::SHARE};
 use mizuya_store::{
     clock::{Clock, Millis},
     loaded_keys::LoadedKeys,
@@ -122,7 +122,7 @@ impl Engine {
 
     /// Changes `max_memory`, and the limits that are derived from it.
     pub(crate) fn resize(&self, max_bytes: u64) {
-        self.node().memory().resize(max_bytes, REPLY_CREDIT.of(max_bytes) as u64);
+        self.node().memory().resize(max_bytes, SHARE.of(max_bytes) as u64);
     }
 
     /// Returns the router for replies that are not ready immediately.

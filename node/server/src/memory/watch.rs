@@ -175,7 +175,6 @@ impl Watch {
         let memory = self.engine.node().memory();
         if limits != (MemoryLimits { entries: memory.max_bytes(), process: self.headroom.limit() }) {
             self.headroom.resize(limits.process, limits.entries, now);
-            self.clients.resize(limits.entries);
             self.engine.resize(limits.entries);
             tracing::info!(
                 limit_mib = limits.process >> 20,

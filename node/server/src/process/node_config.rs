@@ -8,7 +8,7 @@ use mizuya_cluster::{
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
 };
-use mizuya_settings::{Mode, Settings, host_and_port, memory::REPLY_CREDIT, quorum::MemberQuorum};
+use mizuya_settings::{Mode, Settings, host_and_port, memory::SHARE, quorum::MemberQuorum};
 use mizuya_store::compression::Sampling;
 
 use crate::{memory::limit::MemoryLimits, threads::usable_cores};
@@ -68,7 +68,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
         isolation: settings.isolation,
         is_disabled: settings.mode == Mode::Disabled,
         near_cache: NearCacheConfig { ttl: settings.near_cache_ttl, hot_reads: NearCacheConfig::HOT_READS },
-        total_reply_credit: REPLY_CREDIT.of(max_bytes) as u64,
+        total_reply_credit: SHARE.of(max_bytes) as u64,
         gather_backoff: GATHER_BACKOFF,
         sampling: Sampling::default(),
         min_transfer_rate: ((usable_cores(1) * MIN_TRANSFER_RATE_PER_CORE) as u64).max(max_bytes / LONGEST_TRANSFER),

@@ -21,10 +21,6 @@ use crate::{
     reply_queue::ReplyQueue,
 };
 
-/// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
-pub const MAX_IN_FLIGHT: usize = 1024;
-const MAX_IN_FLIGHT_WHEN_FULL: usize = 4;
-
 /// Maximum time that replies wait for the other replies to the same read. Only a stalled command makes them wait that
 /// long.
 const MAX_PIPELINE_DELAY: Duration = Duration::from_millis(10);
@@ -69,7 +65,6 @@ pub(crate) struct Outbox {
     /// Bytes of this connection that are charged to the accounts of all connections.
     charged_replies: u32,
     charged_requests: u32,
-    charged_in_flight: u32,
 }
 
 impl Outbox {
@@ -186,12 +181,16 @@ impl Outbox {
     #[inline]
     pub(super) fn is_within_limits(&self, memory: &ClientMemory, login: &Login) -> bool {
         let unread = self.queue.unread_bytes();
-        let in_flight = self.queue.in_flight();
-        (in_flight < MAX_IN_FLIGHT_WHEN_FULL || in_flight < MAX_IN_FLIGHT && !memory.in_flight.is_full())
-            && unread + self.queue.remote_bytes() < memory.max_unread()
+        unread + self.queue.remote_bytes() < memory.max_unread()
             && (unread < MIN_SHARED_VALUE || !memory.room.is_exhausted())
             && (unread < MAX_UNREAD_BEFORE_LOGIN || login.is_authenticated())
-            && self.queue.request_bytes() < memory.max_sent()
+            && self.sent_bytes() < memory.max_sent()
+    }
+
+    /// Returns the memory that the unanswered requests may take on their primaries.
+    #[inline]
+    fn sent_bytes(&self) -> usize {
+        self.queue.request_bytes() + self.queue.in_flight() * REQUEST_CHARGE
     }
 
     /// Updates the node-wide totals of client memory with the bytes that this connection now holds in unread replies
@@ -199,9 +198,8 @@ impl Outbox {
     #[inline]
     pub(super) fn charge_memory(&mut self, memory: &ClientMemory) {
         memory.replies.charge(&mut self.charged_replies, self.queue.unread_bytes() + self.queue.partial_bytes);
-        memory.requests.charge(&mut self.charged_requests, self.queue.request_bytes());
-        let in_flight = mutant!("requests_in_flight_are_unlimited", self.queue.in_flight(), 0);
-        memory.in_flight.charge(&mut self.charged_in_flight, in_flight * REQUEST_CHARGE);
+        let sent = mutant!("requests_in_flight_are_unlimited", self.sent_bytes(), 0);
+        memory.requests.charge(&mut self.charged_requests, sent);
         if let Some(reader) = &mut self.long_reader {
             reader.follow(&self.queue);
         }
@@ -211,6 +209,5 @@ impl Outbox {
     pub(super) fn release_memory(&mut self, memory: &ClientMemory) {
         memory.replies.charge(&mut self.charged_replies, 0);
         memory.requests.charge(&mut self.charged_requests, 0);
-        memory.in_flight.charge(&mut self.charged_in_flight, 0);
     }
 }

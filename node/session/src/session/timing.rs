@@ -22,7 +22,7 @@ pub(super) struct Timings(Option<Box<Unanswered>>);
 
 #[derive(Default)]
 struct Unanswered {
-    /// Oldest first. A connection has at most [`super::MAX_IN_FLIGHT`] commands without a reply.
+    /// Oldest first. A connection has at most [`crate::MAX_IN_FLIGHT`] commands without a reply.
     commands: VecDeque<Timed>,
     /// When the last timed command was answered. The slow log doesn't blame a command for waiting behind a slow one.
     last_reply: Option<Duration>,

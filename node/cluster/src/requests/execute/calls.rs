@@ -5,7 +5,6 @@
 //! that others wait for.
 
 use mizuya_limits::LARGE_BLOCK;
-use mizuya_settings::memory::UNCOMMITTED;
 use mizuya_store::{
     commands::{
         Access, borrow_args,
@@ -225,7 +224,7 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
     let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
         || partitions.stops_writes()
-        || attempt.uncommitted_by_others() > UNCOMMITTED.of(partitions.max_bytes());
+        || attempt.uncommitted_by_others() > partitions.room.share();
     (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(size_of_args(&commands.words()), partitions.budget()))
         .or_else(|| must_wait.then_some(Declined::NotNow.reply()))
