@@ -175,7 +175,7 @@ impl Session {
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
     pub(crate) fn can_resume(&self) -> bool {
-        self.has_unprocessed_input && self.accepts_commands()
+        self.has_unprocessed_input && self.may_start_command()
             || self.outbox.waits_for_reader && !self.outbox.has_output()
             || self.gets_pushes() && self.has_pushes_to_take()
     }
@@ -280,6 +280,20 @@ impl Session {
             && self.outbox.is_within_limits(&self.port.memory, &self.login)
     }
 
+    /// Whether the user's rate allows the next command too. Pushes don't depend on that.
+    #[inline]
+    fn may_start_command(&self) -> bool {
+        self.accepts_commands() && self.login.rate().is_none_or(|rate| rate.pause(self.now()).is_zero())
+    }
+
+    /// Charges commands to the user's rate. Call it before they run, because they may change the user.
+    #[inline]
+    fn charge_rate(&self, commands: usize) {
+        if self.login.rate().is_some_and(|rate| rate.count(commands as u64, self.now())) {
+            self.port.access.count_limited_read();
+        }
+    }
+
     /// Whether a command has to yield to other clients of this thread.
     pub(crate) fn should_yield(&self) -> bool {
         self.yields || !self.waits.is_empty() && self.waits.has_ready_task()
@@ -320,7 +334,7 @@ impl Session {
                 // Waiting pushes go before the replies to later commands.
                 self.take_pushes_up_to(usize::MAX);
             }
-            self.has_unprocessed_input = !self.accepts_commands() || batch.effects.exceeds_time_slice();
+            self.has_unprocessed_input = !self.may_start_command() || batch.effects.exceeds_time_slice();
             if self.has_unprocessed_input || taken == input.len() {
                 break;
             }
@@ -334,6 +348,7 @@ impl Session {
             if group.read_bytes == input.len() - taken && !is_observed && self.try_gather(&mut batch, &group) {
                 taken = input.len();
                 executed += group.commands.len() as u64;
+                self.charge_rate(group.commands.len());
                 last = group.commands.last().and_then(ParsedCommand::command);
                 self.has_unprocessed_input = true;
                 break;
@@ -356,12 +371,13 @@ impl Session {
                 if is_timed && let Some((command, args)) = group.resolve(parsed) {
                     self.start_timing(command, args);
                 }
+                let is_command = !matches!(parsed.kind, ParsedKind::Empty | ParsedKind::ProtocolError(_));
+                self.charge_rate(usize::from(is_command));
                 self.execute_parsed(&mut batch, &group, parsed);
                 if is_timed {
                     self.finish_timing();
                 }
                 taken += parsed.length;
-                let is_command = !matches!(parsed.kind, ParsedKind::Empty | ParsedKind::ProtocolError(_));
                 executed += u64::from(is_command);
                 last = parsed.command().or(last);
             }
@@ -372,9 +388,6 @@ impl Session {
         if let Some(command) = last {
             self.client.set_last_command(command, batch.context.clock().now);
             self.client.count_commands(executed);
-            if self.login.rate().is_some_and(|rate| rate.count(executed, batch.context.clock().now)) {
-                self.port.access.count_limited_read();
-            }
         }
         self.client.set_buffered(input.len() - taken, self.outbox.queue.output.remaining());
         if self.gets_pushes() {

@@ -287,7 +287,7 @@ fn node(registry: &mut Registry, values: &Values) {
     registry.register("evicted_entry_age_seconds", "Time from the last write of an entry to its eviction", ages);
     let slowed = "Reads from clients and peers delayed by backpressure because the process was near its memory limit";
     counter(registry, "slowed_reads", slowed, values.slowed_reads);
-    let limited = "Socket reads delayed because the user exceeded its command rate limit";
+    let limited = "Times that a connection had to wait because its user exceeded its command rate limit";
     counter(registry, "limited_reads", limited, values.limited_reads);
     counter(registry, "hits", "Cache hits", totals.hits);
     counter(registry, "near_cache_hits", "Near cache hits on hot keys of other nodes", values.near_cache_hits);

@@ -12,7 +12,7 @@ use std::{
 
 use mizuya_node::security::init_secrets;
 use mizuya_settings::{Auth, ClientLimits, Drill, KeyRule, MapSettings, Settings, Tls};
-use mizuya_testkit::frame;
+use mizuya_testkit::{Client, frame};
 
 use crate::embedded::{Embedded, single};
 
@@ -402,24 +402,51 @@ fn connections_are_limited_and_idle_ones_are_closed() {
     assert!(first.rest().is_empty() && second.rest().is_empty());
 }
 
+fn node_whose_app_may_send_20_a_second(dir: &Path) -> Embedded {
+    let mut auth = users(dir);
+    auth.permissions.insert("app".to_owned(), "~* +@all".to_owned());
+    let clients = ClientLimits { commands_per_second: [("app".to_owned(), 20)].into(), ..ClientLimits::default() };
+    Embedded::with(Settings { clients, ..settings(auth, Tls::default()) })
+}
+
 #[test]
 fn a_user_that_sends_more_commands_than_its_limit_waits_and_others_do_not() {
     let dir = tempfile::tempdir().unwrap();
-    let limits = [("app".to_owned(), 20)].into();
-    let clients = ClientLimits { commands_per_second: limits, ..ClientLimits::default() };
-    let node = Embedded::with(Settings { clients, ..settings(users(dir.path()), Tls::default()) });
+    let node = node_whose_app_may_send_20_a_second(dir.path());
+    let began = Instant::now();
     let mut app = node.client();
     let mut other = node.client();
     assert_eq!(app.ask("AUTH app two"), "+OK\r\n");
     assert_eq!(other.ask("AUTH one"), "+OK\r\n");
-    // The user's limit for 15 seconds. These commands fit into one read.
-    app.write("GET app:1\r\n".repeat(300).as_bytes());
-    assert_eq!(app.take(5 * 300), b"$-1\r\n".repeat(300));
-    app.write(b"GET app:1\r\n");
-    for _ in 0..100 {
+    app.write("INCR app:1\r\n".repeat(3000).as_bytes());
+    assert_eq!(app.receive().text, ":1");
+    for _ in 0..1000 {
         assert_eq!(other.ask("PING"), "+PONG\r\n");
     }
-    assert!(app.is_idle());
+    assert_at_most_20_a_second(&mut other, began);
+}
+
+#[test]
+fn neither_reset_nor_a_new_connection_avoids_the_limit_of_a_user() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = node_whose_app_may_send_20_a_second(dir.path());
+    let began = Instant::now();
+    let pipeline = format!("AUTH app two\r\n{}RESET\r\n", "INCR app:1\r\n".repeat(10)).repeat(20);
+    let mut clients: Vec<_> = (0..20).map(|_| node.client()).collect();
+    for client in &mut clients {
+        client.write(pipeline.as_bytes());
+        assert_eq!(client.receive().text, "+OK");
+    }
+    let mut other = node.client();
+    assert_eq!(other.ask("AUTH one"), "+OK\r\n");
+    other.ask_until("GET app:1", |count| count.lines().nth(1).is_some_and(|it| it.parse::<u32>().unwrap() > 30));
+    assert_at_most_20_a_second(&mut other, began);
+}
+
+/// Checks the counter `app:1`. A user may run one second ahead of its rate.
+fn assert_at_most_20_a_second(client: &mut Client, began: Instant) {
+    let count: u64 = client.ask("GET app:1").lines().nth(1).unwrap().parse().unwrap();
+    assert!(count <= 20 * (began.elapsed().as_secs() + 3), "{count} after {:?}", began.elapsed());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Client limits on this node: connection count, idle timeout, and commands per second for each user.
 //!
-//! A user above its rate limit gets backpressure, not errors: the node delays reading its next commands.
+//! A user above its rate limit gets backpressure, not errors: its next commands wait, on all its connections.
 
 use std::{
     sync::{

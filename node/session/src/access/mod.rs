@@ -158,7 +158,7 @@ impl Access {
         self.denials.count()
     }
 
-    /// Returns the number of socket reads that a user's rate limit delayed.
+    /// Returns how often a user's rate limit has made a connection wait.
     pub fn limited_reads(&self) -> u64 {
         self.limited_reads.load(Ordering::Relaxed)
     }
@@ -198,12 +198,14 @@ pub(super) struct Login {
     user: Option<Arc<User>>,
     /// The client uses the anonymous user because it has not authenticated.
     is_anonymous: bool,
+    /// The node is closing the connection, and can't wait for its user's rate.
+    pub(super) ignores_rate: bool,
 }
 
 impl Login {
     pub(super) fn new(access: &Access) -> Self {
         let version = access.version.load(Ordering::Acquire);
-        Self { version, user: access.users().anonymous.clone(), is_anonymous: true }
+        Self { version, user: access.users().anonymous.clone(), is_anonymous: true, ignores_rate: false }
     }
 
     /// Picks up changed users. Returns false, once, if the connection's user no longer exists. The login then keeps the
@@ -246,7 +248,7 @@ impl Login {
     /// Returns the user's rate limiter, or `None` if there is no limit.
     #[inline]
     pub(super) fn rate(&self) -> Option<&Arc<CommandRate>> {
-        self.user.as_ref()?.rate.as_ref()
+        self.user.as_ref()?.rate.as_ref().filter(|_| !self.ignores_rate)
     }
 
     pub(super) fn is_authenticated(&self) -> bool {

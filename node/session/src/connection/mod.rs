@@ -350,6 +350,7 @@ impl Connection {
     #[cold]
     fn begin_draining(&mut self) {
         let now = self.now();
+        self.session.login.ignores_rate = true;
         let mut draining = Draining::new(now);
         if !self.is_answered() || self.session.outbox.has_output() {
             draining.received(now);
@@ -527,7 +528,7 @@ impl Connection {
     #[inline]
     fn next_read(&mut self, mut wanted: usize, socket: &impl Socket) -> Wait {
         let may_throttle = !matches!(self.state, State::Draining(_));
-        let rate = self.session.login.rate().filter(|_| may_throttle && wanted > 0);
+        let rate = self.session.login.rate().filter(|_| wanted > 0);
         let pause = rate.map(|rate| rate.pause(self.now())).filter(|pause| !pause.is_zero());
         if wanted == 0 || pause.is_some() {
             self.input.compact();
@@ -632,9 +633,7 @@ impl Connection {
 
     /// Returns the number of bytes to request in the next read.
     fn wanted_bytes(&self) -> usize {
-        // Small reads share a user's rate limit fairly between its connections.
-        let largest = if self.session.login.rate().is_some() { *READ_BYTES.start() } else { self.input.read_size() };
-        largest.max(self.missing_bytes())
+        self.input.read_size().max(self.missing_bytes())
     }
 
     /// Returns the bytes that the current command still needs, but not much more than has arrived, because its client

@@ -14,7 +14,7 @@ impl Session {
     /// As [`Session::claim_copy`], if the connection's limits allow the next command of a group.
     #[inline]
     pub(super) fn admit_next(&mut self, batch: &Batch, parsed: &ParsedCommand) -> Result<Claim, Dispatch> {
-        let may_start = self.accepts_commands() && !batch.effects.exceeds_time_slice();
+        let may_start = self.may_start_command() && !batch.effects.exceeds_time_slice();
         let claim = if may_start { self.claim_copy(parsed.footprint()) } else { Err(Dispatch::MustWait) };
         if matches!(claim, Err(Dispatch::MustWait)) {
             // The rest of the group is parsed again later.
