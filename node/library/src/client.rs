@@ -234,10 +234,13 @@ impl Cache for Client {
 
     fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()> {
         async move {
-            match self.connection.change(cmd("DEL").arg(key), key).await? {
-                Some(_) => Ok(()),
-                None => self.connection.local.delete(key).await,
+            if self.connection.change(cmd("DEL").arg(key), key).await?.is_some() {
+                return Ok(());
             }
+            self.connection.local.delete(key).await?;
+            let text = "no node responds, so other processes may still read the key; this one deletes it when it has \
+                        reconnected";
+            Err(CacheError::Unknown(text.to_owned()))
         }
         .boxed()
     }

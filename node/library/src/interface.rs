@@ -155,7 +155,8 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// The errors of [`set`](Cache::set).
+    /// The errors of [`set`](Cache::set). A client that reaches no node returns [`CacheError::Unknown`], and deletes
+    /// the key once it has reconnected.
     ///
     /// # Example
     ///

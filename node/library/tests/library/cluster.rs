@@ -80,7 +80,7 @@ async fn a_client_uses_its_own_memory_while_no_node_answers_and_then_returns() {
     wait_until_async("no node answers", || cache.ping(), Result::is_err).await.unwrap_err();
     assert_eq!(cache.get("kept").await, Err(CacheError::NotFound));
     assert_eq!((read("kept").await, cache.get("kept").await), (Bytes::from("row"), Ok(Bytes::from("row"))));
-    cache.delete("changed").await.unwrap();
+    assert!(matches!(cache.delete("changed").await, Err(CacheError::Unknown(_))));
 
     let _connected = Proxy::start(port, network.client_address(1)).await;
     answers(&cache).await;
@@ -111,9 +111,9 @@ async fn a_client_that_may_not_flush_invalidates_more_changed_keys_than_it_can_l
     drop(connected);
     wait_until_async("no node answers", || cache.ping(), Result::is_err).await.unwrap_err();
     for number in 0..300 {
-        cache.delete(&format!("{number}{}", "x".repeat(60_000))).await.unwrap();
+        cache.delete(&format!("{number}{}", "x".repeat(60_000))).await.unwrap_err();
     }
-    cache.delete("changed").await.unwrap();
+    cache.delete("changed").await.unwrap_err();
     let _connected = Proxy::start(port, network.client_address(1)).await;
     answers(&cache).await;
     assert_eq!([node.exists("changed").await, node.exists("kept").await], [Ok(false), Ok(true)]);
