@@ -18,15 +18,15 @@ services:
   cc-relay-1:
     <<: *node
     volumes: ["./cc-relay-1.yaml:/config/node.yaml:ro", "secrets:/secrets:ro"]
-    ports: ["3320:3320", "8080:8080"]
+    ports: ["127.0.0.1:3320:3320", "127.0.0.1:8080:8080"]
   cc-relay-2:
     <<: *node
     volumes: ["./cc-relay-2.yaml:/config/node.yaml:ro", "secrets:/secrets:ro"]
-    ports: ["3330:3320", "8090:8080"]
+    ports: ["127.0.0.1:3330:3320", "127.0.0.1:8090:8080"]
   cc-relay-3:
     <<: *node
     volumes: ["./cc-relay-3.yaml:/config/node.yaml:ro", "secrets:/secrets:ro"]
-    ports: ["3340:3320", "8100:8080"]
+    ports: ["127.0.0.1:3340:3320", "127.0.0.1:8100:8080"]
 
 volumes:
   secrets:
