@@ -83,6 +83,7 @@ struct Map {
     /// The maps that the settings apply to. The default map's settings also apply to all databases that have none of
     /// their own.
     names: Vec<Bytes>,
+    is_default: bool,
     /// In milliseconds. 0: no default TTL.
     default_ttl: u64,
     /// Sorted by prefix length, longest first.
@@ -119,11 +120,13 @@ impl Rules {
             rules.sort_by_key(|rule| std::cmp::Reverse((rule.prefix.len(), rule.database)));
             let name = settings.name.as_deref().unwrap_or(default_map);
             let mut names = vec![Bytes::copy_from_slice(name.as_bytes())];
-            if name == default_map {
+            let is_default = name == default_map;
+            if is_default {
                 let others = Database::all().skip(1).map(|database| database.map(name.as_bytes()));
                 names.extend(others.filter(|other| !is_named(other)).map(Bytes::copy_from_slice));
             }
-            Map { names, default_ttl: settings.default_ttl.as_millis() as u64, rules, compressors: Vec::new() }
+            let default_ttl = settings.default_ttl.as_millis() as u64;
+            Map { names, is_default, default_ttl, rules, compressors: Vec::new() }
         };
         let maps: Vec<Map> = settings.iter().map(map).collect();
         let rules = || maps.iter().flat_map(|map| &map.rules);
@@ -206,6 +209,10 @@ impl Rules {
             maps: map.names_of(rule),
             prefix: Bytes::from(rule.prefix.clone()),
             is_limited: limit(rule).is_some(),
+            covers_named_maps: map.is_default
+                && rule.max_memory > 0
+                && !rule.prefix.is_empty()
+                && map.holds_in(rule, &map.names[0]),
             eviction: rule.eviction,
             serve_stale: rule.serve_stale,
         });
@@ -504,5 +511,25 @@ mod tests {
         let rules = Rules::new(&[MapSettings { rules, ..MapSettings::default() }], "main");
         let windows = |map: &[u8]| [b"a", b"b"].map(|key| rules.fill_window(map, key).as_secs());
         assert_eq!([windows(b"main"), windows(b"db3"), windows(b"db4")], [[1, 3], [2, 0], [1, 0]]);
+    }
+
+    #[test]
+    fn a_quota_covers_the_named_maps_that_an_acl_pattern_of_its_prefix_allows() {
+        let rule = |prefix: &str| KeyRule { prefix: prefix.to_owned(), max_memory: 1 << 20, ..KeyRule::default() };
+        let rules = ["reports:", "tenant/a", "d", ""].map(rule).into();
+        let groups = Rules::new(&[MapSettings { rules, ..MapSettings::default() }], "default")
+            .eviction_rules(Eviction::Lru)
+            .groups;
+        for (map, key, prefix) in [
+            ("reports:map", "key", Some("reports:")),
+            ("tenant", "apple", Some("tenant/a")),
+            ("tenant", "", None),
+            ("reports", ":key", None),
+            ("default", "key", Some("")),
+            ("db1", "key", Some("")),
+        ] {
+            let found = groups.of(map.as_bytes(), key.as_bytes()).and_then(|number| groups.prefixes().nth(number));
+            assert_eq!(found.map(|it| &it[..]), prefix.map(str::as_bytes), "{map}/{key}");
+        }
     }
 }

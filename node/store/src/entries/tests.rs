@@ -424,7 +424,14 @@ fn scan(store: &mut Store, count: u64, how: Policy) {
 
 fn group_rule(map: &str, prefix: &str) -> GroupRule {
     let (eviction, serve_stale) = (RuleEviction::Normal, Duration::ZERO);
-    GroupRule { maps: vec![bytes(map)], prefix: bytes(prefix), is_limited: false, eviction, serve_stale }
+    GroupRule {
+        maps: vec![bytes(map)],
+        prefix: bytes(prefix),
+        is_limited: false,
+        covers_named_maps: false,
+        eviction,
+        serve_stale,
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use mizuya_settings::{Eviction, RuleEviction};
 
 use crate::entries::{
     entry::{NEVER, uses::Protection},
-    map_names::{SCRIPTS, is_hidden, is_invalidation},
+    map_names::{Database, SCRIPTS, is_hidden, is_invalidation},
 };
 
 /// The eviction rule for the keys with a prefix, in some maps.
@@ -20,9 +20,22 @@ pub struct GroupRule {
     pub prefix: Bytes,
     /// The group has a memory limit, so its bytes are counted.
     pub is_limited: bool,
+    /// The limit also holds for the keys of named maps whose name in ACL rules, `map/key`, has the prefix. Otherwise a
+    /// user with the pattern `~prefix*` could avoid it. Then the first of `maps` is the default map.
+    pub covers_named_maps: bool,
     pub eviction: RuleEviction,
     /// How long an expired value stays, to be served stale.
     pub serve_stale: Duration,
+}
+
+impl GroupRule {
+    fn covers_named(&self, map: &[u8], key: &[u8]) -> bool {
+        self.covers_named_maps
+            && self.maps[0] != map
+            && !is_hidden(map)
+            && !Database::reserves(map)
+            && self.prefix.iter().eq(map.iter().chain(b"/").chain(key).take(self.prefix.len()))
+    }
 }
 
 /// The eviction rules. At most one applies to a key.
@@ -112,7 +125,7 @@ impl Groups {
         if !self.serves_stale || self.origin_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
             return expires;
         }
-        expires.saturating_add(self.find(map, key).map_or(0, |group| group.rule.serve_stale.as_millis() as u64))
+        expires.saturating_add(self.find_own(map, key).map_or(0, |group| group.rule.serve_stale.as_millis() as u64))
     }
 
     fn rules(&self) -> impl Iterator<Item = &GroupRule> {
@@ -182,6 +195,11 @@ impl Groups {
     }
 
     fn find(&self, map: &[u8], key: &[u8]) -> Option<&Group> {
+        self.find_own(map, key).or_else(|| self.all.iter().find(|group| group.rule.covers_named(map, key)))
+    }
+
+    /// Finds a group among the rules that name the map.
+    fn find_own(&self, map: &[u8], key: &[u8]) -> Option<&Group> {
         let holds = |rule: &GroupRule| key.starts_with(&rule.prefix) && rule.maps.iter().any(|name| name == map);
         self.all.iter().find(|group| holds(&group.rule))
     }

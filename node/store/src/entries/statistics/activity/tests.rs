@@ -31,6 +31,7 @@ impl Node {
             maps: vec![MAP.into()],
             prefix: "page:1".into(),
             is_limited: false,
+            covers_named_maps: false,
             eviction: RuleEviction::Normal,
         };
         let mut node = Self {
