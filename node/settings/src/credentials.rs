@@ -1,7 +1,7 @@
 //! Parses user-provided Secrets identically in the operator and the nodes (rule O25, secrets of users): logins,
 //! snapshot keys, and the fingerprint that shows whether a node has the current version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
@@ -150,16 +150,37 @@ pub fn logins(files: &Files) -> Result<BTreeMap<String, String>, String> {
              value"
         ));
     }
+    let Some((name, text)) = single_login(files)? else { return users(files) };
+    let passwords = passwords_in(&name, &text)?;
+    Ok([(name, passwords)].into())
+}
+
+/// Returns the user's name and the text of its passwords, if the files hold a single login.
+fn single_login(files: &Files) -> Result<Option<(String, String)>, String> {
     let text = |name: &&str| {
         without_backups(files).find(|(key, _)| plain(key) == *name).map(|(key, content)| text_of(key, content))
     };
-    let Some(password) = PASSWORDS.iter().find_map(text).transpose()? else { return users(files) };
+    let Some(password) = PASSWORDS.iter().find_map(text).transpose()? else { return Ok(None) };
     let name = NAMES.iter().find_map(text).transpose()?;
     let name = name.as_deref().map_or(DEFAULT_USER, str::trim);
     if name.is_empty() || name.contains(char::is_whitespace) {
         return Err("has no valid user name in username: correct it, or remove the key for the user default".to_owned());
     }
-    Ok([(name.to_owned(), passwords_in(name, &password)?)].into())
+    Ok(Some((name.to_owned(), password)))
+}
+
+/// Returns those [`logins`] of `former` that `files` still have. So files that are refused grant nothing, but revoke.
+pub fn remaining_logins(former: &Files, files: &Files) -> BTreeMap<String, String> {
+    let remaining = |(name, passwords): (String, String)| {
+        let text = match single_login(files) {
+            Ok(Some((single, text))) if single == name => text,
+            _ => text_of(&name, files.get(&name)?).ok()?,
+        };
+        let lines: BTreeSet<String> = text.lines().filter_map(|line| passwords_in(&name, line).ok()).collect();
+        let kept: Vec<&str> = passwords.lines().filter(|password| lines.contains(*password)).collect();
+        (!kept.is_empty()).then(|| (name, kept.join("\n")))
+    };
+    logins(former).unwrap_or_default().into_iter().filter_map(remaining).collect()
 }
 
 /// Parses a password hash as `ACL LIST` shows it: `#` and 64 hex digits.
@@ -210,7 +231,7 @@ mod tests {
         let two = files("two");
         let all =
             [[Some(&one), None], [Some(&two), None], [None, Some(&one)], [Some(&one), Some(&two)]].map(fingerprint);
-        assert_eq!(all.iter().collect::<std::collections::BTreeSet<_>>().len(), 4);
+        assert_eq!(all.iter().collect::<BTreeSet<_>>().len(), 4);
         assert_eq!(fingerprint([Some(&one)]), all[0]);
         assert!(fingerprint([None, None]).is_empty());
     }
@@ -290,5 +311,22 @@ mod tests {
                 (found, _) => panic!("{files:?}: {found:?}"),
             }
         }
+    }
+
+    #[test]
+    fn refused_files_revoke_logins_and_add_none() {
+        let files = |all: &[(&str, &str)]| {
+            all.iter().map(|(name, text)| (name.to_string(), text.as_bytes().to_vec())).collect()
+        };
+        let remaining = |former, new| {
+            let (former, new): (Files, Files) = (files(former), files(new));
+            Vec::from_iter(remaining_logins(&former, &new).into_iter().map(|(name, text)| format!("{name} {text}")))
+        };
+        let users = &[("app", "one\ntwo"), ("gone", "one"), ("web", "three")][..];
+        let refused = &[("app", "# new\r\ntwo\r\nfour"), ("new", "five"), ("redis.conf", "one"), ("web", "")][..];
+        assert_eq!(remaining(users, refused), ["app two"]);
+        let single = &[("username", "app"), ("password", "one\ntwo")][..];
+        assert_eq!(remaining(single, &[("username", "app"), ("password", "# old\none")]), ["app one"]);
+        assert!(remaining(single, &[("username", "other"), ("password", "# old\none")]).is_empty());
     }
 }

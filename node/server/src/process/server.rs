@@ -212,7 +212,7 @@ impl Server {
             return;
         }
         let mut reloader = file.map(|file| Reloader::new(file, running.clone()));
-        let mut access_files = AccessFiles::new(gate, &running);
+        let mut access_files = AccessFiles::new(gate);
         self.spawn(async move {
             loop {
                 until_next(RELOAD_INTERVAL).await;

@@ -337,16 +337,18 @@ fn passwords_and_users_change_while_clients_are_connected() {
     fs::write(dir.path().join("default"), "one\nnew\n").unwrap();
     client.ask_until("AUTH new", |reply| reply == "+OK\r\n");
     assert_eq!(client.ask("AUTH one"), "+OK\r\n");
-    // An unusable change has no effect.
-    fs::write(dir.path().join("default"), "\n").unwrap();
+    // An unusable change adds nothing, but the removed user is gone, and so is its connection.
+    fs::write(dir.path().join("empty"), "\n").unwrap();
+    let replacement = dir.path().join(".default");
+    fs::write(&replacement, "new\nnewer").unwrap();
+    fs::rename(replacement, dir.path().join("default")).unwrap();
     fs::remove_file(dir.path().join("app")).unwrap();
-    thread::sleep(Duration::from_secs(6));
-    assert_eq!(client.ask("AUTH new"), "+OK\r\n");
-    assert_eq!(app.ask("GET app:1"), "$-1\r\n");
-    fs::write(dir.path().join("default"), "new").unwrap();
-    client.ask_until("AUTH one", |reply| reply == "-WRONGPASS invalid username-password pair or user is disabled.\r\n");
-    // The user is gone, and so is its connection.
     app.rest();
+    for (password, reply) in [("one", "-WRONGPASS"), ("newer", "-WRONGPASS"), ("new", "+OK")] {
+        assert!(client.ask(&format!("AUTH {password}")).starts_with(reply), "{password}");
+    }
+    fs::remove_file(dir.path().join("empty")).unwrap();
+    client.ask_until("AUTH newer", |reply| reply == "+OK\r\n");
 }
 
 fn redis_cli(node: &Embedded, args: &[&str]) -> String {

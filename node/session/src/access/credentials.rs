@@ -26,10 +26,6 @@ impl Passwords {
         Self(lines.map(|line| hash_of_line(line.as_bytes())).collect())
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Ignores a byte order mark and line endings, as in the file. An application that reads the Secret sends them.
     pub(super) fn contain(&self, password: &[u8]) -> bool {
         let text = mizuya_text::decode(password).unwrap_or_default();

@@ -23,7 +23,7 @@ use mizuya_cluster::protocol::event::{Interest, InterestKind};
 pub(crate) use mizuya_settings::credentials::DEFAULT_USER;
 use mizuya_settings::{
     Auth, ClientLimits,
-    credentials::{Files, logins},
+    credentials::{Files, logins, remaining_logins},
     permissions::NOTHING,
 };
 use mizuya_store::{
@@ -86,14 +86,25 @@ impl Default for Users {
 impl Users {
     /// Builds the users from the `files` of `auth.dir`. Without that folder, everybody may do everything.
     pub fn new(auth: &Auth, files: Option<&Files>, limits: &ClientLimits) -> Result<Self, UsersError> {
-        let rate = |user: &str| limits.commands_per_second.get(user).map(|rate| Arc::new(CommandRate::new(*rate)));
         let Some((dir, files)) = auth.dir.as_ref().zip(files) else {
-            return Ok(Self::everybody(rate(DEFAULT_USER)));
+            return Ok(Self::everybody(rate_of(DEFAULT_USER, limits)));
         };
         if files.is_empty() {
             return Err(UsersError::NoUsers(dir.into()));
         }
         let logins = logins(files).map_err(|problem| UsersError::Layout { dir: dir.into(), problem })?;
+        if let Some((user, _)) = logins.iter().find(|(_, passwords)| passwords.is_empty()) {
+            return Err(UsersError::NoPassword { dir: dir.into(), user: user.clone() });
+        }
+        Self::with_logins(auth, logins, limits)
+    }
+
+    /// Builds the users for `files` that [`Users::new`] has refused: those of the `former` files that remain in them.
+    pub fn remaining(auth: &Auth, former: &Files, files: &Files, limits: &ClientLimits) -> Result<Self, UsersError> {
+        Self::with_logins(auth, remaining_logins(former, files), limits)
+    }
+
+    fn with_logins(auth: &Auth, logins: BTreeMap<String, String>, limits: &ClientLimits) -> Result<Self, UsersError> {
         let permissions = |name: &str| {
             let all = &auth.permissions;
             // A mistyped name in the rules must not give the user full access.
@@ -103,15 +114,16 @@ impl Users {
         };
         let user = |name: &str, passwords| -> Result<Arc<User>, UsersError> {
             let permissions = permissions(name)?;
-            Ok(Arc::new(User { name: name.to_owned(), passwords: Some(passwords), permissions, rate: rate(name) }))
+            Ok(Arc::new(User {
+                name: name.to_owned(),
+                passwords: Some(passwords),
+                permissions,
+                rate: rate_of(name, limits),
+            }))
         };
         let mut by_name = BTreeMap::new();
         for (name, content) in logins {
-            let passwords = Passwords::read(&content);
-            if passwords.is_empty() {
-                return Err(UsersError::NoPassword { dir: dir.into(), user: name });
-            }
-            by_name.insert(name.clone(), user(&name, passwords)?);
+            by_name.insert(name.clone(), user(&name, Passwords::read(&content))?);
         }
         let anonymous = match (auth.anonymous, by_name.get(DEFAULT_USER)) {
             (false, _) => None,
@@ -135,6 +147,10 @@ impl Users {
     pub(super) fn find(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.by_name.get(std::str::from_utf8(name).ok()?)
     }
+}
+
+fn rate_of(user: &str, limits: &ClientLimits) -> Option<Arc<CommandRate>> {
+    limits.commands_per_second.get(user).map(|rate| Arc::new(CommandRate::new(*rate)))
 }
 
 /// The users and limits of the client port, shared by all its connections.

@@ -15,6 +15,7 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use mizuya_session::access::Access;
 use mizuya_wire::{admin::StatusReply, stats::Stats};
+use parking_lot::Mutex;
 
 pub(crate) use self::protected_mode::{deny, is_denied};
 pub use self::reload::AccessError;
@@ -34,6 +35,7 @@ pub(crate) struct Gate {
     revision: ArcSwap<String>,
     /// Why no client may connect yet: the files were unusable when the node started.
     closed: ArcSwapOption<String>,
+    loaded: Mutex<reload::Loaded>,
     tls_failures: tls::TlsFailures,
 }
 
