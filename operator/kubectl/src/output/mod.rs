@@ -5,8 +5,9 @@
 pub(crate) mod table;
 pub(crate) mod units;
 
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 
+use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Style};
 use anyhow::Result;
 use clap::ValueEnum;
@@ -42,9 +43,10 @@ pub(crate) enum Tone {
 }
 
 impl Tone {
-    /// Adds escape sequences, which [`write`] removes unless it writes to a terminal.
+    /// Adds escape sequences, if the output [has colours](has_colours).
     pub(crate) fn paint(self, text: &str) -> String {
         let style = match self {
+            _ if !has_colours() => Style::new(),
             Self::Plain => Style::new(),
             Self::Heading => Style::new().bold(),
             Self::Good => AnsiColor::Green.on_default(),
@@ -60,10 +62,16 @@ pub(crate) fn print<T: Serialize>(format: Option<Format>, value: &T, text: impl 
     write(&if let Some(format) = format { format.encode(value)? } else { text(value) })
 }
 
-/// Writes to standard output. Keeps colours only on a terminal, and only if `NO_COLOR` is unset. Ignores a broken pipe,
-/// such as from `head`.
+/// Whether standard output is a terminal, and `NO_COLOR` is unset.
+fn has_colours() -> bool {
+    AutoStream::choice(&io::stdout()) != ColorChoice::Never
+}
+
+/// Writes to standard output. Removes nothing, because that could undo the quoting of text that a program reads.
+/// Ignores a broken pipe, such as from `head`.
 pub(crate) fn write(text: &str) -> Result<()> {
-    match anstream::stdout().write_all(text.as_bytes()) {
+    let choice = if has_colours() { ColorChoice::Always } else { ColorChoice::AlwaysAnsi };
+    match AutoStream::new(io::stdout(), choice).write_all(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
         _ => Ok(()),
     }

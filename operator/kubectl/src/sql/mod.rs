@@ -16,7 +16,7 @@ use crate::{
     cache::{Cache, CacheName},
     kubernetes::Kubernetes,
     manifests::{Manifest, ManifestFlags},
-    output::{self, Format},
+    output::{self, Format, printable},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -118,6 +118,9 @@ fn grants(rows: &LoadedRows, reader: &str) -> Result<String> {
         .table
         .split_once('.')
         .with_context(|| format!("write {} with its schema, as in public.users", rows.table))?;
+    for name in rows.columns.iter().map(String::as_str).chain([&rows.table, key.column(), reader]) {
+        ensure!(!name.contains(char::is_control), "the name '{}' has a control character: remove it", printable(name));
+    }
     let others = rows.columns.iter().map(String::as_str).filter(|column| *column != key.column());
     let columns: Vec<_> = [key.column()].into_iter().chain(others).map(quoted_name).collect();
     let reader = quoted_name(reader);

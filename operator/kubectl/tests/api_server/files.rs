@@ -40,6 +40,17 @@ fn a_manifest_from_windows_is_read_from_a_file_and_from_standard_input() {
 }
 
 #[test]
+fn no_name_can_end_its_quotes_in_the_sql() {
+    let mock = Mock::start();
+    let rows = json!([{ "key": "user:{id}", "table": "public.users", "columns": ["a\u{1b}", "\n\\! touch x\n"], "ttl": "1m" }]);
+    let postgres = json!({ "secretName": "database", "loads": { "secretName": "reader", "rows": rows } });
+    let manifest = json!({ "kind": "CacheCluster", "metadata": { "name": "shop" }, "spec": { "postgres": postgres } });
+    let error =
+        fails(mock.plugin(&kubeconfig(&mock.server), "sql -f").arg(mock.write("shop.json", manifest.to_string())));
+    assert!(error.contains("has a control character"), "{error}");
+}
+
+#[test]
 fn a_kubeconfig_and_its_token_file_may_come_from_any_editor() {
     let mock = Mock::start();
     let mut kubeconfig = kubeconfig(&mock.server);
