@@ -28,6 +28,7 @@ use tokio_util::either::Either;
 use crate::{
     kubernetes::Kubernetes,
     login::{self, ConnectionUse, LoginFlags, PASSWORD_VARIABLE},
+    output::mask::mask_activity,
 };
 
 /// A connection to a client port, with TLS if the cache requires it.
@@ -228,9 +229,15 @@ pub(crate) struct ActivityReader {
     connection: Option<MultiplexedConnection>,
     /// A rejection of the command. It is not retried, because the node logs each rejected command.
     refusal: Option<String>,
+    shows_secrets: bool,
 }
 
 impl ActivityReader {
+    /// Returns a reader that doesn't [mask](mask_activity) the keys.
+    pub(crate) fn unmasked() -> Self {
+        Self { shows_secrets: true, ..Self::default() }
+    }
+
     pub(crate) async fn read(&mut self, cache: &Cache) -> Result<CacheActivity> {
         if let Some(refusal) = &self.refusal {
             bail!(refusal.clone());
@@ -243,8 +250,12 @@ impl ActivityReader {
         match reply.map_err(|_| anyhow!("no answer to ACTIVITY in {POD_TIMEOUT:?}"))? {
             Ok(json) => {
                 self.connection = Some(connection);
-                serde_json::from_slice(&json)
-                    .context("cannot parse ACTIVITY: use the plugin version that matches the nodes")
+                let mut activity = serde_json::from_slice(&json)
+                    .context("cannot parse ACTIVITY: use the plugin version that matches the nodes")?;
+                if !self.shows_secrets {
+                    mask_activity(&mut activity);
+                }
+                Ok(activity)
             }
             Err(error) if error.code() == Some("NOPERM") => {
                 let refusal =

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{sample::Sample, switchover::QUIET};
-use crate::output::{printable, units};
+use crate::output::{mask::masked, printable, units};
 
 const MAX_PRINTED_KEYS: usize = 10;
 const MAX_PRINTED_PREFIXES: usize = 5;
@@ -144,12 +144,13 @@ fn findings(sample: &Sample) -> Vec<String> {
     };
     let mut findings: Vec<_> = sample.calls.iter().filter_map(refused).collect();
     let faults = sample.faults.listed().take(MAX_PRINTED_KEYS);
-    findings.extend(faults.map(|(location, fault)| format!("cannot copy {location}: {fault}")));
+    findings.extend(faults.map(|(location, fault)| format!("cannot copy {}: {fault}", masked(&location.to_string()))));
     if let more @ 1.. = sample.faults.count().saturating_sub(MAX_PRINTED_KEYS as u64) {
         findings.push(format!("cannot copy {more} more keys of the sample"));
     }
     let default_limit = COLLECTION.of(entries_budget(MEMORY_STEP, None)) as u64;
     if let Some((bytes, location)) = sample.largest.as_ref().filter(|(bytes, _)| *bytes > default_limit) {
+        let location = masked(&location.to_string());
         findings
             .push(format!("{location} has {}, which is too large for the default memory limit", units::bytes(*bytes)));
     }

@@ -2,6 +2,7 @@
 //!
 //! Clients choose the names of keys and connections, so a name may contain escape sequences: see [`printable`].
 
+pub(crate) mod mask;
 pub(crate) mod table;
 pub(crate) mod units;
 

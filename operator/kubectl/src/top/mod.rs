@@ -56,6 +56,9 @@ pub(crate) struct Arguments {
     /// Time between updates, over which rates are measured
     #[arg(long, default_value = "2s", value_parser = duration, value_name = "TIME")]
     interval: Duration,
+    /// Show the long random parts of keys, which may be session cookies or tokens
+    #[arg(long)]
+    unmask: bool,
     #[command(flatten)]
     login: LoginFlags,
 }
@@ -63,7 +66,7 @@ pub(crate) struct Arguments {
 pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<()> {
     ensure!(arguments.interval >= MIN_INTERVAL, "--interval must be at least {MIN_INTERVAL:?}");
     let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?.with_login(&arguments.login);
-    let mut reader = ActivityReader::default();
+    let mut reader = if arguments.unmask { ActivityReader::unmasked() } else { ActivityReader::default() };
     let mut previous = read(&cache, &mut reader).await?;
     let pod_names = pod_names(kubernetes).await.unwrap_or_default();
     let title = cache.id.cluster_name();
