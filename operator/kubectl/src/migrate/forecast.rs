@@ -17,7 +17,7 @@ use crate::output::{mask::masked, printable, units};
 
 const MAX_PRINTED_KEYS: usize = 10;
 const MAX_PRINTED_PREFIXES: usize = 5;
-/// Compression is proposed if it saves this fraction of a prefix's memory.
+/// Compression is mentioned if it saves this fraction of a prefix's memory.
 const WORTHWHILE_PART: u64 = 4;
 const REPLICATION_FACTOR: u64 = 2;
 const MIN_PODS: u64 = 3;
@@ -71,13 +71,16 @@ impl Forecast {
         let compressed: Vec<_> = prefixes.iter().filter(|it| it.saved_bytes > it.bytes / WORTHWHILE_PART).collect();
         let stored = bytes - compressed.iter().map(|prefix| prefix.saved_bytes).sum::<u64>();
         let largest = sample.largest.as_ref().map_or(0, |(bytes, _)| *bytes);
-        let [(pods, limit), (plain_pods, plain_limit)] = [stored, bytes].map(|bytes| size(bytes, largest));
-        let mut spec = json!({ "replicas": pods, "resources": { "limits": { "memory": limit } } });
+        let (pods, limit) = size(bytes, largest);
+        let spec = json!({ "replicas": pods, "resources": { "limits": { "memory": limit } } });
         let mut findings = findings(sample);
+        // Only the user knows which values are secret, and compressed sizes can reveal those.
         if !compressed.is_empty() {
-            findings.push("compressed sizes can reveal secrets: remove any rule that covers sessions".to_owned());
-            findings.push(format!("without the rules, the keys need {plain_pods} pods of {plain_limit}"));
-            spec["rules"] = compressed.iter().map(|it| json!({ "prefix": it.prefix, "compress": true })).collect();
+            let prefixes = compressed.iter().map(|it| format!("{}*", it.prefix)).collect::<Vec<_>>().join(", ");
+            let (pods, limit) = size(stored, largest);
+            findings.push(format!(
+                "if these keys hold no secrets, compress them to need {pods} pods of {limit}: {prefixes}"
+            ));
         }
         let api_version = <CacheCluster as kube::Resource>::api_version(&());
 

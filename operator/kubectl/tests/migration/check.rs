@@ -2,7 +2,7 @@
 
 use mizuya_settings::{KeyRule, MapSettings, Settings};
 use mizuya_testkit::{Cluster, Redis, wait_until};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
     contents::{repeat, run},
@@ -77,8 +77,8 @@ fn a_check_predicts_what_compression_saves_in_a_node() {
     repeat(&mut redis.client(), PRODUCTS, product);
     repeat(&mut redis.client(), 2000, |number| format!("SET token:{number} {:x}", hash(number)));
     let forecast = forecast(&redis, &[]);
-    assert_eq!(forecast["cacheCluster"]["spec"]["rules"], json!([{ "prefix": "product:", "compress": true }]));
-    assert!(forecast["findings"].to_string().contains("without the rules, the keys need 3 pods of 256Mi"));
+    assert_eq!(forecast["cacheCluster"]["spec"]["rules"], Value::Null);
+    assert!(forecast["findings"].to_string().contains("compress them to need 3 pods of 256Mi: product:*"));
     assert_eq!([&forecast["prefixes"][1]["keys"], &forecast["prefixes"][1]["savedBytes"]], [2000, 0]);
     let predicted = forecast["prefixes"][0]["savedBytes"].as_u64().unwrap() / PRODUCTS as u64;
 
@@ -145,5 +145,5 @@ fn a_check_makes_room_for_a_collection_that_redis_underestimates() {
 fn a_check_proposes_no_prefix_that_a_rule_cannot_have() {
     let redis = Redis::start();
     repeat(&mut redis.client(), 200, |number| format!("SET a*b:{number} {number:01000}"));
-    assert_eq!(forecast(&redis, &[])["cacheCluster"]["spec"]["rules"], json!([{ "prefix": "", "compress": true }]));
+    assert_eq!(forecast(&redis, &[])["prefixes"][0]["prefix"], "");
 }
