@@ -36,6 +36,8 @@ pub const CATEGORIES: &[&str] = &[
 
 /// Categories of Redis modules, which have no commands here.
 const MODULE_CATEGORIES: &[&str] = &["bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+/// The commands and subcommands of this cache, and those in `COMMAND LIST` of Redis 8.8 and Valkey 9.1.
+const COMMAND_NAMES: &str = include_str!("command_names.txt");
 /// The number of databases, as in Redis by default.
 const DATABASES: u8 = 16;
 /// Rules of a user that may do nothing.
@@ -216,14 +218,19 @@ fn parse_word(word: &str) -> Result<Word, String> {
     }
 }
 
-/// Returns the commonly forbidden command that `name` is one typo away from. Other unknown names are accepted, because
-/// rules from Redis may name commands that this cache lacks.
-fn mistyped(name: &str) -> Option<&'static str> {
-    const OFTEN_FORBIDDEN: [&str; 9] =
-        ["client", "config", "eval", "evalsha", "flushall", "flushdb", "keys", "restore", "script"];
-    let is_close = |known: &&str| strsim::osa_distance(name, known) == 1;
-    // `hkeys` is the only real command within one edit of the list.
-    OFTEN_FORBIDDEN.into_iter().find(is_close).filter(|_| name != "hkeys")
+/// Whether this cache, Redis or Valkey has the command, or the `command|subcommand`. Other names with a dot may be
+/// those of modules.
+fn is_known_command(name: &str) -> bool {
+    let module = name.split_once('.').map(|(module, _)| module);
+    COMMAND_NAMES.split_whitespace().any(|known| known == name)
+        || module.is_some_and(|module| !["", "dm", "cluster"].contains(&module))
+}
+
+fn unknown_command(name: &str, word: &str) -> String {
+    let close = COMMAND_NAMES.split_whitespace().filter(|known| strsim::osa_distance(name, known) == 1);
+    let close: Vec<_> = close.map(|known| format!("{}{known}", &word[..1])).collect();
+    let guess = if close.is_empty() { String::new() } else { format!("; did you mean {}?", close.join(" or ")) };
+    format!("'{word}' is not a known command, so the rule would have no effect{guess}")
 }
 
 fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
@@ -234,19 +241,11 @@ fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
             _ => Err(format!("'{word}' is not an ACL category; the categories are {}", CATEGORIES.join(", "))),
         };
     }
-    if let Some(meant) = mistyped(name).filter(|_| word.starts_with('-')) {
-        return Err(format!("'{word}' is not a known command, so it would forbid nothing; did you mean -{meant}?"));
+    if !is_known_command(name) {
+        return Err(unknown_command(name, word));
     }
-    let is_name = |name: &str| {
-        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
-    };
-    match name.split_once('|') {
-        Some((command, sub)) if is_name(command) && is_name(sub) => {
-            Ok(Commands::Command { name: command.to_owned(), subcommand: Some(sub.to_owned()) })
-        }
-        None if is_name(name) => Ok(Commands::Command { name: name.to_owned(), subcommand: None }),
-        _ => Err(format!("'{word}' is not a known command")),
-    }
+    let (name, subcommand) = name.split_once('|').map_or((name, None), |(name, sub)| (name, Some(sub.to_owned())));
+    Ok(Commands::Command { name: name.to_owned(), subcommand })
 }
 
 #[cfg(test)]
@@ -313,9 +312,13 @@ mod tests {
             ("~* +@reads", "'+@reads' is not an ACL category; the categories are keyspace, read"),
             (
                 "~* +@all -flushal",
-                "'-flushal' is not a known command, so it would forbid nothing; did you mean -flushall?",
+                "'-flushal' is not a known command, so the rule would have no effect; did you mean -flushall?",
             ),
             ("~* +@all -hkeys -KYES", "'-KYES' is not a known command"),
+            ("~* +@all -xadd -json.set -dell", "'-dell' is not a known command"),
+            ("~* +@all -config|sett", "'-config|sett' is not a known command"),
+            ("~* +@all -select|1", "'-select|1' is not a known command"),
+            ("~* +dm.putt", "'+dm.putt' is not a known command"),
             (">secret", "passwords belong in the Secret"),
             ("#secret", "passwords belong in the Secret"),
             ("user default on ~* +@all", "these are the rules of user 'default'"),

@@ -382,4 +382,14 @@ mod tests {
             assert_eq!(refusal(rules, request), expected, "{rules}: {request}");
         }
     }
+
+    #[test]
+    fn a_rule_can_name_each_command() {
+        let names = mizuya_store::commands::command_table::all().iter().flat_map(|command| {
+            let subcommands = command.subcommands.iter().map(|sub| format!("{}|{}", command.name, sub.name));
+            subcommands.chain([command.name.to_owned()])
+        });
+        let unknown: Vec<_> = names.filter(|name| Permissions::parse("app", &format!("-{name}")).is_err()).collect();
+        assert_eq!(unknown, [""; 0]);
+    }
 }
