@@ -210,6 +210,13 @@ impl Postgres {
         Ok(json!({ "uri": uri, "ca.crt": stream["ca.crt"] }))
     }
 
+    /// Restarts the server, which then asks `role` for its password by this method of `pg_hba.conf`.
+    pub async fn ask_for_password(&self, role: &str, method: &str) -> Result<()> {
+        let rules = format!("host all {role} all {method}\nhost all all all trust\n");
+        fs::write(self.data().join("pg_hba.conf"), rules)?;
+        self.restart().await
+    }
+
     /// Returns how many queries of a table the user `reader` has run.
     pub async fn queries_of_reader(&self, table: &str) -> Result<u64> {
         let count = "SELECT coalesce(sum(calls), 0)::bigint FROM pg_stat_statements

@@ -3,6 +3,7 @@
 
 mod freshness;
 mod harm;
+mod logins;
 mod random;
 mod setup;
 
@@ -132,14 +133,14 @@ impl Shop {
     fn start_reader_with_scheme(&mut self, scheme: &str) -> Result<()> {
         self.stream = None;
         let folder = self.cluster.folder();
-        let uri = format!("{scheme}://mizuya@127.0.0.1:{}/postgres", self.database.port);
+        let uri = format!("{scheme}://mizuya:secret@127.0.0.1:{}/postgres", self.database.port);
         let secret = folder.join("stream");
         fs::create_dir_all(&secret)?;
         fs::write(secret.join("uri"), &uri)?;
         // The nodes' folder also has their `ca.crt`, which would make TLS the default.
         fs::write(
             folder.join("uri"),
-            uri.replace("//mizuya@", &format!("//{}@", self.loader_role)) + "?sslmode=disable",
+            uri.replace("//mizuya:", &format!("//{}:", self.loader_role)) + "?sslmode=disable",
         )?;
         let loaded = |rows: &Value| json!({ "table": rows["table"], "key": rows["key"], "columns": rows["columns"] });
         let loads: Vec<Value> = self.loads["rows"].as_array().into_iter().flatten().map(loaded).collect();

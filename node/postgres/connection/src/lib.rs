@@ -2,6 +2,8 @@
 //!
 //! The change stream and the loader each speak their own protocol over such a connection.
 
+mod login_guard;
+
 use std::{fs, io, path::Path, sync::Arc, time::Duration};
 
 use hyper::{Uri, http::uri::InvalidUri};
@@ -17,18 +19,22 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
+use self::login_guard::LoginGuard;
+
 /// An SQL expression that is equal in two sessions only if they use the same database of the same running server. A
 /// copy from a backup has the same system identifier as its original, but another start time.
 pub const DATABASE_IDENTITY: &str = "current_database() || ' ' || extract(epoch FROM pg_postmaster_start_time())";
 
 /// The `SSLRequest` message of PostgreSQL's protocol.
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+const MODES: [&str; 6] = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// `TCP_USER_TIMEOUT`: the kernel closes a connection whose data stays unacknowledged for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// A connection on which the client has not logged in yet.
-pub type Stream = Either<TcpStream, TlsStream<TcpStream>>;
+pub type Stream = LoginGuard<Transport>;
+type Transport = Either<TcpStream, TlsStream<TcpStream>>;
 
 /// A configuration or connection error. No variant quotes the URI, which may contain a password.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +47,8 @@ pub enum Error {
     InvalidUri(InvalidUri),
     #[error("the Secret's 'uri' must begin with postgresql://")]
     Scheme,
+    #[error("the Secret's 'uri' has an unknown sslmode; use one of {}", MODES.join(", "))]
+    Mode,
     #[error("sslmode={0} needs the database's CA certificate in the Secret's 'ca.crt'")]
     NoAuthority(String),
     #[error(transparent)]
@@ -98,8 +106,11 @@ impl Database {
         let name = decoded(uri.path().trim_start_matches('/'));
         let name = if name.is_empty() { decoded(user) } else { name };
         let mode = uri.query().and_then(|query| query.split('&').find_map(|option| option.strip_prefix("sslmode=")));
-        // A CA certificate implies `verify-full`. With `prefer`, an impostor could decline TLS and get the password.
+        // A CA certificate implies `verify-full`. With `prefer`, an impostor could decline TLS.
         let mode = mode.unwrap_or(if authority.is_some() { "verify-full" } else { "prefer" });
+        if !MODES.contains(&mode) {
+            return Err(Error::Mode);
+        }
         if mode.starts_with("verify-") && authority.is_none() {
             return Err(Error::NoAuthority(mode.to_owned()));
         }
@@ -127,10 +138,12 @@ impl Database {
     pub async fn open(&self) -> Result<Stream, Error> {
         let opened = timeout(CONNECT_TIMEOUT, self.handshake()).await;
         let opened = opened.unwrap_or_else(|_| Err(io::Error::other("timed out")));
-        opened.map_err(|cause| Error::Connect { host: self.host.clone(), port: self.port, cause })
+        let transport = opened.map_err(|cause| Error::Connect { host: self.host.clone(), port: self.port, cause })?;
+        let is_verified = self.files.1.is_some() && matches!(transport, Either::Right(_));
+        Ok(LoginGuard::new(transport, is_verified))
     }
 
-    async fn handshake(&self) -> io::Result<Stream> {
+    async fn handshake(&self) -> io::Result<Transport> {
         let mut server = TcpStream::connect((self.host.as_str(), self.port)).await?;
         server.set_nodelay(true)?;
         // Keepalives detect a dead server, even while a query waits for long transactions.
@@ -184,6 +197,7 @@ mod tests {
             ("mysql://app:secret@db/shop", "postgresql://"),
             ("app:secret@db", "postgresql://"),
             ("postgresql://app:secret@db/shop?sslmode=verify-full", "ca.crt"),
+            ("postgresql://app:secret@db/shop?sslmode=verify_full", "unknown sslmode"),
         ] {
             let error = format!("{:#}", Database::parse(uri, None).err().unwrap());
             assert!(error.contains(words) && !error.contains("secret"), "{error}");

@@ -1,12 +1,12 @@
 //! Replication connections to PostgreSQL, and the server settings that they need.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use anyhow::{Result, anyhow, bail};
 use mizuya_postgres::{Database, Login};
 use mizuya_settings::invalidation::Settings;
 use pgwire_replication::{Lsn, PgWireError, ReplicationClient, ReplicationConfig, TlsConfig};
-use tokio::{io::copy_bidirectional, net::TcpListener};
+use tokio::{io::copy_bidirectional, net::TcpListener, sync::oneshot};
 
 /// Capacity of the event buffer. Each event may hold a whole row of up to `MAX_ROW` bytes.
 const BUFFERED_EVENTS: usize = 4;
@@ -16,33 +16,41 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Opens a session that accepts queries until its stream from `slot` is started.
 pub(crate) async fn connect(database: &Database, settings: &Settings, slot: &str) -> Result<ReplicationClient> {
     let Login { user, password, name } = &database.login;
+    let (port, mut failure) = relay(database).await?;
     let config = ReplicationConfig::new("127.0.0.1", user, password, name, slot, settings.publication.as_str())
-        .with_port(relay(database).await?)
+        .with_port(port)
         .with_tls(TlsConfig::disabled())
         .with_application_name(settings.slot.as_str())
         .with_max_message_size(MAX_ROW)
         .with_buffer_size(BUFFERED_EVENTS)
         .with_status_interval(STATUS_INTERVAL);
-    let mut session = ReplicationClient::connect_gated(config).await?;
-    // Otherwise a backslash in a literal would begin an escape.
-    rows(&mut session, "SET standard_conforming_strings = on").await?;
-    Ok(session)
+    let login = async {
+        let mut session = ReplicationClient::connect_gated(config).await?;
+        // Otherwise a backslash in a literal would begin an escape.
+        rows(&mut session, "SET standard_conforming_strings = on").await?;
+        Ok(session)
+    };
+    login.await.map_err(|error| failure.try_recv().map_or(error, anyhow::Error::from))
 }
 
 /// Connects to the server, and proxies that connection to the returned local port. The replication client has no TLS
-/// support that works in static binaries.
-async fn relay(database: &Database) -> Result<u16> {
+/// support that works in static binaries. Also returns why a login was broken off, which that client can't see.
+async fn relay(database: &Database) -> Result<(u16, oneshot::Receiver<io::Error>)> {
     let mut server = database.open().await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let port = listener.local_addr()?.port();
+    let (sender, failure) = oneshot::channel();
     tokio::spawn(async move {
         if let Ok((mut client, _)) = listener.accept().await {
             drop(listener);
-            // Both ends notice a closed connection themselves.
-            let _ = copy_bidirectional(&mut client, &mut server).await;
+            if let Err(error) = copy_bidirectional(&mut client, &mut server).await
+                && error.kind() == io::ErrorKind::PermissionDenied
+            {
+                let _ = sender.send(error);
+            }
         }
     });
-    Ok(port)
+    Ok((port, failure))
 }
 
 /// Checks the server's settings. Each error names its fix.
