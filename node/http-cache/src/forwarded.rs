@@ -1,6 +1,9 @@
 //! The headers in which an ingress describes the public address and the client.
 //!
 //! Any client can forge them. So for a shared response, each one is either part of the key, or hidden from the origin.
+//!
+//! A client's address can't be in the key, and without one the origin would see only the private address of this pod,
+//! and might trust it. So it is replaced by that of an [outsider](OUTSIDER).
 
 use hyper::{
     HeaderMap,
@@ -25,15 +28,23 @@ pub(crate) const PUBLIC_ADDRESS: [&str; 10] = [
     "x-scheme",
     "x-script-name",
 ];
-/// Headers with a client's address, besides `Forwarded` and `X-Forwarded-For`.
-const CLIENT_ADDRESS: [&str; 9] = [
+/// A public address of no client: a sink of the AS112 project (RFC 7534). Python takes the ranges for
+/// documentation as private.
+const OUTSIDER: &str = "192.175.48.1";
+/// Headers with a client's address, besides `Forwarded`.
+const CLIENT_ADDRESS: [&str; 14] = [
     "cf-connecting-ip",
+    "cf-connecting-ipv6",
+    "cf-pseudo-ipv4",
     "client-ip",
     "fastly-client-ip",
     "true-client-ip",
+    "x-azure-clientip",
+    "x-azure-socketip",
     "x-client-ip",
     "x-cluster-client-ip",
     "x-envoy-external-address",
+    "x-forwarded-for",
     "x-original-forwarded-for",
     "x-real-ip",
 ];
@@ -44,9 +55,18 @@ pub(crate) const LOCATIONS: [HeaderName; 2] = [header::LOCATION, header::CONTENT
 
 /// Whether the header describes the route to this proxy. `name` must be in lower case.
 pub(crate) fn is_forwarding(name: &str) -> bool {
-    name == "host"
+    ["host", "cloudfront-viewer-address", "x-envoy-internal"].contains(&name)
         || name.starts_with("x-forwarded-")
         || PUBLIC_ADDRESS.iter().chain(&CLIENT_ADDRESS).chain(&PATH_OVERRIDES).any(|known| *known == name)
+}
+
+pub(crate) fn is_client_address(name: &str) -> bool {
+    CLIENT_ADDRESS.contains(&name)
+}
+
+/// Whether a proxy has passed the address of its client on.
+pub(crate) fn names_client(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| is_client_address(name.as_str())) || forwarded_parameter(headers, "for").is_some()
 }
 
 /// Removes the headers that would get around the key or the base path. CGI and WSGI servers take `X_Forwarded_Host` for
@@ -58,15 +78,21 @@ pub(crate) fn remove_overrides(headers: &mut HeaderMap, base: &BaseUrl) {
     });
 }
 
-/// Removes all forwarding information but the public address.
-pub(crate) fn remove_client(headers: &mut HeaderMap) {
-    let pair = |name| Some(format!("{name}={}", forwarded_parameter(headers, name)?));
-    let public: Vec<String> = ["host", "proto"].into_iter().filter_map(pair).collect();
+/// Keeps the public address, turns the client into an outsider, and removes all other forwarding information.
+pub(crate) fn hide_client(headers: &mut HeaderMap) {
+    let pair = |name| {
+        let value = forwarded_parameter(headers, name)?;
+        Some(format!("{name}={}", if name == "for" { OUTSIDER } else { value }))
+    };
+    let public: Vec<String> = ["for", "host", "proto"].into_iter().filter_map(pair).collect();
     match HeaderValue::from_bytes(public.join(";").as_bytes()) {
         Ok(value) if !value.is_empty() => headers.insert(header::FORWARDED, value),
         _ => headers.remove(header::FORWARDED),
     };
-    remove_if(headers, |name| is_forwarding(name) && !PUBLIC_ADDRESS.contains(&name));
+    remove_if(headers, |name| is_forwarding(name) && !PUBLIC_ADDRESS.contains(&name) && !is_client_address(name));
+    for name in CLIENT_ADDRESS.into_iter().filter(|name| headers.contains_key(*name)).collect::<Vec<_>>() {
+        headers.insert(name, HeaderValue::from_static(OUTSIDER));
+    }
 }
 
 fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {

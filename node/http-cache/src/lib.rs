@@ -11,7 +11,7 @@
 //! | [`exchange`] | one cacheable request: lookup, fill and comparison |
 //! | [`upstream`] | sends requests to the origin within its limits |
 //! | [`request`], [`response`] | a cacheable request, and the responses that clients get |
-//! | [`request_headers`] | which headers are credentials, and which are ignored |
+//! | [`request_headers`] | which headers are credentials, which are ignored, and which are in the key |
 //! | [`forwarded`], [`hop_by_hop`] | the headers of an ingress, and those of one connection |
 //! | [`base_url`] | maps paths to the origin's URLs and back, and keeps requests below the base path |
 //! | [`request_key`], [`json_hash`] | which requests get the same response |

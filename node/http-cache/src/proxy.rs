@@ -100,7 +100,9 @@ impl Proxy {
         let mut response = if let BufferedBody::Whole(body) = &body
             && let Some(key) = self.key(&parts, body)
         {
-            self.respond_from_cache(CacheableRequest::new(key, parts, body.clone(), permits)).await
+            let request = CacheableRequest::new(key, parts, body.clone(), permits, &self.upstream.header_rules);
+            self.upstream.count_keyed(&request.keyed);
+            self.respond_from_cache(request).await
         } else {
             self.bypass(parts, body, permits).await
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::{Method, header, http::request::Parts};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{body_memory::Reservation, forwarded, warm};
+use super::{body_memory::Reservation, forwarded, request_headers::HeaderRules, request_key, stored::Variants, warm};
 
 /// A request's share of the node's limits. Tasks that outlive the client's connection keep it.
 pub(crate) struct Permits {
@@ -19,6 +19,8 @@ pub(crate) struct CacheableRequest {
     pub(crate) from_client: Parts,
     /// The request without client-specific headers, so that its response suits all clients.
     pub(crate) to_origin: Parts,
+    /// The headers of a `GET` that select a variant, whatever its `Vary` says.
+    pub(crate) keyed: Vec<String>,
     pub(crate) body: Bytes,
     pub(crate) arrived: Instant,
     /// The request only warms the cache, and yields to real clients.
@@ -27,24 +29,40 @@ pub(crate) struct CacheableRequest {
 }
 
 impl CacheableRequest {
-    pub(crate) fn new(key: Bytes, from_client: Parts, body: Bytes, permits: Permits) -> Self {
+    pub(crate) fn new(key: Bytes, from_client: Parts, body: Bytes, permits: Permits, rules: &HeaderRules) -> Self {
         let mut to_origin = from_client.clone();
         if to_origin.method == Method::HEAD {
             to_origin.method = Method::GET;
         }
-        forwarded::remove_client(&mut to_origin.headers);
+        forwarded::hide_client(&mut to_origin.headers);
         for name in [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE] {
             to_origin.headers.remove(name);
         }
         let purpose = to_origin.headers.remove(warm::PURPOSE);
         let is_prefetch = purpose.is_some_and(|purpose| purpose.as_bytes().starts_with(warm::PREFETCH.as_bytes()));
-        Self { key, from_client, to_origin, body, arrived: Instant::now(), is_prefetch, permits }
+        let keyed = if to_origin.method == Method::POST { Vec::new() } else { rules.keyed(&to_origin.headers) };
+        Self { key, from_client, to_origin, keyed, body, arrived: Instant::now(), is_prefetch, permits }
     }
 
-    /// Whether the response is a variant of its URL even without `Vary`. Each public address has its own variants,
-    /// rather than its own URL key, so that one invalidation covers all addresses.
+    /// Returns the headers on which a response with this `Vary` may depend, besides the public address.
+    pub(crate) fn selecting(&self, vary: &[String]) -> Vec<String> {
+        [vary, &self.keyed].concat()
+    }
+
+    /// Is equal for requests that may share a response with this `Vary`.
+    pub(crate) fn fingerprint(&self, vary: &[String]) -> String {
+        request_key::fingerprint(&self.to_origin.headers, &self.selecting(vary))
+    }
+
+    pub(crate) fn variant_key(&self, variants: &Variants) -> Bytes {
+        request_key::of_variant(&self.key, variants, &self.fingerprint(&variants.headers))
+    }
+
+    /// Whether the response is a variant of its URL even without `Vary`. Public addresses and keyed headers have
+    /// variants, rather than their own URL keys, so that one invalidation covers all of them.
     pub(crate) fn needs_variant(&self) -> bool {
-        !self.is_post() && forwarded::PUBLIC_ADDRESS.iter().any(|name| self.to_origin.headers.contains_key(*name))
+        let has = |name: &&str| self.to_origin.headers.contains_key(*name);
+        !self.keyed.is_empty() || !self.is_post() && forwarded::PUBLIC_ADDRESS.iter().any(has)
     }
 
     pub(crate) fn is_post(&self) -> bool {

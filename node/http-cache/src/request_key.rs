@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `http:NAME:/path`, for a `POST` with `#HASH` | the response without its body, or the names in its `Vary` |
-//! | `…#ID:HASH` | one variant, by `Vary` and the public address |
+//! | `…#ID:HASH` | one variant, by `Vary`, the public address and the [keyed](HeaderRules::keyed) headers |
 //! | `…#body:ID` | a body |
 //! | `…#fill` | the fill lease of a response or a variant, and after a failed fill the error |
 //! | `…#fill#rejected` | empty: the origin has just answered a fill with status 4xx |
@@ -63,8 +63,10 @@ pub(crate) fn of_post(origin: &str, parts: &Parts, body_hash: &[u8], rules: &Hea
     names.sort_unstable();
     let mut hash = header_hash(&parts.headers, &names);
     let mut shared = parts.headers.clone();
-    forwarded::remove_client(&mut shared);
-    hash.update(fingerprint(&shared, &[]));
+    forwarded::hide_client(&mut shared);
+    let mut addresses = rules.keyed(&shared);
+    addresses.retain(|name| forwarded::is_client_address(name));
+    hash.update(fingerprint(&shared, &addresses));
     hash.update(body_hash);
     with_suffix(&of_path(origin, parts), &hex(hash))
 }
@@ -85,8 +87,8 @@ pub(crate) fn of_body(key: &Bytes, id: u64) -> Bytes {
     with_suffix(key, &format!("body:{id:x}"))
 }
 
-pub(crate) fn of_variant(key: &Bytes, variants: &Variants, request: &HeaderMap) -> Bytes {
-    with_suffix(key, &format!("{:x}:{}", variants.id, fingerprint(request, &variants.headers)))
+pub(crate) fn of_variant(key: &Bytes, variants: &Variants, fingerprint: &str) -> Bytes {
+    with_suffix(key, &format!("{:x}:{fingerprint}", variants.id))
 }
 
 /// Hashes the request's public address and its values of the named headers.
@@ -152,7 +154,9 @@ mod tests {
     #[test]
     fn the_key_of_a_post_depends_on_every_value_of_a_header_but_not_on_the_order_of_headers() {
         let key = |headers| of_post("llm", &request("POST", headers), b"{}", &HeaderRules::new(&[]));
-        assert_eq!(key(&[("a", "1"), ("b", "2")]), key(&[("b", "2"), ("x-forwarded-for", "::1"), ("a", "1")]));
+        assert_eq!(key(&[("a", "1"), ("b", "2")]), key(&[("b", "2"), ("a", "1")]));
+        assert_eq!(key(&[("x-forwarded-for", "::1")]), key(&[("x-forwarded-for", "::2")]));
+        assert_ne!(key(&[("x-forwarded-for", "::1")]), key(&[]));
         assert_ne!(key(&[("a", "1"), ("a", "2")]), key(&[("a", "1"), ("a", "3")]));
         assert_ne!(key(&[("x-forwarded-host", "a")]), key(&[("x-forwarded-host", "b")]));
         assert_eq!(key(&[("forwarded", "for=a;host=c")]), key(&[("forwarded", "for=b;host=c")]));

@@ -19,7 +19,7 @@ use super::{
     base_url::BaseUrl,
     body_memory::BodyMemory,
     fallback::FallbackCache,
-    forwarded::{LOCATIONS, PublicAddress},
+    forwarded::{LOCATIONS, PublicAddress, is_client_address},
     freshness::has_directive,
     invalidations::{Invalidations, delete_response},
     load::{Load, MAX_QUEUE_WAIT},
@@ -30,6 +30,10 @@ use super::{
     storage::Cluster,
     warm::OtherCache,
 };
+
+/// Limits on the names that an origin's statistics show. Clients choose them.
+const MAX_KEYED_HEADERS: usize = 16;
+const MAX_HEADER_NAME: usize = 64;
 
 /// Memory that all origins of a node share.
 #[derive(Clone)]
@@ -47,7 +51,7 @@ pub(crate) struct Upstream {
     pub(crate) memory: Arc<BodyMemory>,
     pub(crate) load: Arc<Load>,
     pub(crate) warm_caches: Vec<Arc<OtherCache>>,
-    /// The origin's name and its connection failures. The proxy counts the requests.
+    /// The origin's name, its connection failures and its keyed headers. The proxy counts the requests.
     pub(crate) traffic: Mutex<OriginTraffic>,
     origin: Origin,
     pub(crate) sent: AtomicU64,
@@ -68,6 +72,18 @@ impl Upstream {
             settings,
             cluster,
         })
+    }
+
+    /// Counts the unknown headers that have split the cache for a request. A new name displaces the rarest.
+    pub(crate) fn count_keyed(&self, names: &[String]) {
+        for name in names.iter().filter(|name| !is_client_address(name) && name.len() <= MAX_HEADER_NAME) {
+            let counts = &mut self.traffic.lock().keyed_headers;
+            if counts.len() >= MAX_KEYED_HEADERS && !counts.contains_key(name) {
+                let rarest = counts.iter().min_by_key(|(_, count)| **count).map(|(name, _)| name.clone());
+                counts.retain(|name, _| Some(name) != rarest.as_ref());
+            }
+            *counts.entry(name.clone()).or_default() += 1;
+        }
     }
 
     pub(crate) fn url(&self) -> &BaseUrl {

@@ -68,6 +68,8 @@ pub struct OriginTraffic {
     pub connect_failures: u64,
     /// The cause of the last such failure.
     pub connect_error: String,
+    /// The most frequent unknown headers, which are part of the key, with the number of requests that had each.
+    pub keyed_headers: BTreeMap<String, u64>,
 }
 
 /// Fields are those of [`MemberSummary`].

@@ -37,7 +37,7 @@ impl Exchange {
         let Some(cached) = found.response else { return };
         // The other headers of this client must not change the origin's response.
         let vary = found.variants.map_or_default(|variants| variants.headers);
-        let Some(request) = only(&self.request.to_origin, &vary) else { return };
+        let Some(request) = only(&self.request.to_origin, &self.request.selecting(&vary)) else { return };
         let Some(mut is_equal) = self.is_current(&request, &cached).await else { return };
         if !is_equal {
             sleep(INVALIDATION_DELAY).await;

@@ -16,6 +16,7 @@ use super::{Exchange, Found, Lease};
 use crate::{
     body_memory::{MAX_BODY, Reservation},
     cached_error::{self, MAX_ERROR_BODY},
+    forwarded::names_client,
     freshness::{Freshness, demands_revalidation, vary},
     load::{Busy, is_failure},
     origin::{Body, BufferedBody, Error, collect, full, passed_on},
@@ -140,6 +141,11 @@ impl Exchange {
             let is_forced = demands_revalidation(&self.request.from_client.headers);
             let is_about_url = !is_forced && self.record_rejection(lease, sent.elapsed()).await;
             self.end_fill(lease, Bytes::new(), if is_about_url { UNSHARED_ERROR_TTL } else { Duration::ZERO }).await;
+            // The origin has refused an outsider, and may accept this client's real address.
+            if response.status() == StatusCode::FORBIDDEN && names_client(&self.request.from_client.headers) {
+                drop(response);
+                return Ok(self.bypass().await);
+            }
             return Ok(with_status(response.map(passed_on), "fwd=miss"));
         }
         let (parts, body) = response.into_parts();
@@ -203,7 +209,7 @@ impl Exchange {
             }
             Err(error) => gateway_error(&error),
         };
-        match cached_error::encode(&error, &self.request.to_origin.headers) {
+        match cached_error::encode(&error, |vary| self.request.fingerprint(vary)) {
             Some(value) if !settings.error_ttl.is_zero() => self.end_fill(lease, value, settings.error_ttl).await,
             _ => self.end_fill(lease, Bytes::new(), UNSHARED_ERROR_TTL).await,
         }
@@ -264,7 +270,8 @@ impl Exchange {
         }
         // A prefetch is not announced, or caches that warm each other would never stop.
         if is_written && is_announced && !self.request.is_prefetch {
-            self.upstream.warm_caches.iter().for_each(|other| other.announce(&self.request.to_origin, &vary));
+            let names = self.request.selecting(&vary);
+            self.upstream.warm_caches.iter().for_each(|other| other.announce(&self.request.to_origin, &names));
         }
         is_written
     }
@@ -302,7 +309,7 @@ impl Exchange {
         }
         if !vary.is_empty() || self.request.needs_variant() {
             let variants = Variants { headers: vary.to_vec(), id: rand::random() };
-            let variant = request_key::of_variant(key, &variants, &self.request.to_origin.headers);
+            let variant = self.request.variant_key(&variants);
             self.storage.set(variant, stored.encode(), ttl).await?;
             stored = Stored::Variants(variants);
         }

@@ -79,13 +79,13 @@ impl Exchange {
         let mut found = Found { key: key.clone(), value: self.storage.get(key.clone()).await?, ..Found::default() };
         let mut stored = found.value.as_ref().and_then(Stored::decode);
         if let Some(Stored::Variants(variants)) = stored {
-            found.key = request_key::of_variant(key, &variants, &self.request.to_origin.headers);
+            found.key = self.request.variant_key(&variants);
             found.variants = Some(variants);
             found.value = self.storage.get(found.key.clone()).await?;
             stored = found.value.as_ref().and_then(Stored::decode);
         }
         match stored {
-            // This response is for clients that don't come through an ingress.
+            // This response is for clients that send no keyed header, and don't come through an ingress.
             Some(Stored::Response(_)) if found.variants.is_none() && self.request.needs_variant() => {}
             Some(Stored::Response(response)) => {
                 if tags::are_current(&*self.storage, &self.upstream.settings.name, &response.tags).await? {
@@ -144,7 +144,7 @@ impl Exchange {
                 }
             }
             Fetched::Wait => Role::Wait,
-            Fetched::Value(value) => match cached_error::decode(&value, &self.request.to_origin.headers) {
+            Fetched::Value(value) => match cached_error::decode(&value, |vary| self.request.fingerprint(vary)) {
                 Some(error) => Role::Failed(Box::new(error)),
                 None => Role::Alone,
             },
@@ -202,7 +202,7 @@ impl Exchange {
         Some(with_status(buffered(&self.request.from_client, parts, body, reservation), cache_status))
     }
 
-    async fn bypass(&self) -> Response<Body> {
+    pub(super) async fn bypass(&self) -> Response<Body> {
         self.upstream.bypass(&self.request.from_client, BufferedBody::Whole(self.request.body.clone())).await
     }
 }

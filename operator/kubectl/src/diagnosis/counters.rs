@@ -97,7 +97,7 @@ pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
         no_clients(now),
     ];
     let of_cache = of_cache.into_iter().flatten().collect();
-    [of_cache, unreachable_origins(&readings), error_replies(&readings), of_pods(now)].concat()
+    [of_cache, unreachable_origins(&readings), keyed_headers(now), error_replies(&readings), of_pods(now)].concat()
 }
 
 fn oversized_values(readings: &Readings<'_>) -> Option<Finding> {
@@ -155,6 +155,19 @@ fn unreachable_origins(readings: &Readings<'_>) -> Vec<Finding> {
         Some(Finding::new(count.severity, "OriginUnreachable", cause).about(name).fix(fix))
     };
     readings.now.cache.spec.origins.iter().filter_map(|origin| finding(&origin.name)).collect()
+}
+
+fn keyed_headers(snapshot: &Snapshot) -> Vec<Finding> {
+    let finding = |name: &str| {
+        let of_pods = snapshot.stats().flat_map(|stats| &stats.origins).filter(|it| it.name == name);
+        // A rare header costs few hits.
+        let frequent = of_pods.flat_map(|it| it.keyed_headers.iter().filter(|(_, count)| **count > it.requests / 100));
+        let headers = Vec::from_iter(frequent.map(|(header, _)| header.as_str()).collect::<BTreeSet<_>>()).join(", ");
+        let cause = format!("requests share a response only if they have the same {headers}");
+        let fix = "if a header doesn't affect the response, add it to the origin's ignoreHeaders";
+        (!headers.is_empty()).then(|| Finding::new(Severity::Note, "HeadersSplitCache", cause).about(name).fix(fix))
+    };
+    snapshot.cache.spec.origins.iter().filter_map(|origin| finding(&origin.name)).collect()
 }
 
 fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {

@@ -310,6 +310,14 @@ fn a_certificate_is_checked_against_the_names_that_clients_use() {
 }
 
 #[test]
+fn frequent_headers_that_split_the_cache_are_named() {
+    let origins = json!([{ "name": "catalog", "requests": 1000, "keyedHeaders": { "x-call": 900, "x-rare": 3 } }]);
+    let spec = json!([{ "name": "catalog", "port": 8090, "url": "http://catalog" }]);
+    let findings = diagnose(&snapshot(&json!({ "/cache/spec/origins": spec, "/stats/origins": origins })), None);
+    assert_one(&findings, ["Note HeadersSplitCache [\"catalog\"]", "have the same x-call"]);
+}
+
+#[test]
 fn an_origin_that_can_not_be_reached_is_named_with_the_error() {
     let mut changes = json!({ "/cache/spec/origins": [{ "name": "catalog", "port": 8090, "url": "https://catalog" }] });
     let healthy = snapshot(&changes);

@@ -12,7 +12,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use hyper::Uri;
+use hyper::{
+    HeaderMap, Uri,
+    header::{HeaderName, HeaderValue},
+};
 
 use self::{connection::Connection, progress::WarmProgress, rows::Loaded};
 use crate::{
@@ -55,6 +58,9 @@ pub(crate) struct Arguments {
     /// File with the paths to request, one per line; - for standard input [default: the paths cached in the source]
     #[arg(long, value_name = "FILE", requires = "origin", conflicts_with = "from")]
     paths: Option<PathBuf>,
+    /// A header that clients send and that is part of the cache key, such as 'X-Forwarded-Proto: https'; repeatable
+    #[arg(long = "header", short = 'H', value_name = "HEADER", requires = "origin", value_parser = responses::header)]
+    headers: Vec<(HeaderName, HeaderValue)>,
     /// File with keys of spec.postgres.loads to load from the database, one per line; - for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "origin", "paths", "prefix"])]
     keys: Option<PathBuf>,
@@ -124,5 +130,5 @@ async fn request_responses(
         bail!("{file}: '{}' is not a path such as /products/7?page=2", path.escape_debug());
     }
     let progress = WarmProgress::new(arguments.rate, Some(paths.len() as u64));
-    responses::request(cache, origin, paths, progress).await
+    responses::request(cache, origin, paths, &HeaderMap::from_iter(arguments.headers.clone()), progress).await
 }

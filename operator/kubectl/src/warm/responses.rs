@@ -7,10 +7,10 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use http_body_util::Empty;
 use hyper::{
-    Request, Response, StatusCode,
+    HeaderMap, Request, Response, StatusCode,
     body::Incoming,
     client::conn::http1::{SendRequest, handshake},
-    header,
+    header::{self, HeaderName, HeaderValue},
 };
 use hyper_util::rt::TokioIo;
 use mizuya_api::Origin;
@@ -74,10 +74,17 @@ pub(super) async fn paths_in(cache: &mut Connection, origin: &str) -> Result<Vec
     }
 }
 
+/// Parses `Name: value`.
+pub(super) fn header(text: &str) -> Result<(HeaderName, HeaderValue)> {
+    let (name, value) = text.split_once(':').context("write it as 'Name: value'")?;
+    Ok((name.trim().parse()?, value.trim().parse()?))
+}
+
 pub(super) async fn request(
     cache: &Cache,
     origin: &Origin,
     paths: Vec<String>,
+    headers: &HeaderMap,
     progress: WarmProgress,
 ) -> Result<Requested> {
     // Fail early if port forwarding is not permitted.
@@ -87,7 +94,9 @@ pub(super) async fn request(
         let mut connection = None;
         let mut next = shared.lock().await.0.next();
         while let Some(path) = next {
-            let response = ask(cache, origin, &mut connection, &path).await.context("the cache does not answer")?;
+            let response = ask(cache, origin, &mut connection, &prefetch(&path, headers)?)
+                .await
+                .context("the cache does not answer")?;
             let mut shared = shared.lock().await;
             let (paths, progress, requested) = &mut *shared;
             *count_of(requested, &response) += 1;
@@ -116,14 +125,30 @@ fn count_of<'a>(requested: &'a mut Requested, response: &Response<Incoming>) -> 
 
 type Connected = Option<SendRequest<Empty<Bytes>>>;
 
-/// Requests `path`, and retries after a 503, a timeout or a connection error. The last attempt's result is returned,
-/// even if it is a 503.
-async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &str) -> Result<Response<Incoming>> {
+fn prefetch(path: &str, headers: &HeaderMap) -> Result<Request<Empty<Bytes>>> {
+    let request = Request::head(path)
+        .header(header::HOST, "cache")
+        // Marks the request as a prefetch, so that the cache gives real clients priority.
+        .header("sec-purpose", "prefetch");
+    let mut request = request.body(Empty::new())?;
+    request.headers_mut().extend(headers.clone());
+    Ok(request)
+}
+
+/// Sends the request, and retries after a 503, a timeout or a connection error. The last attempt's result is
+/// returned, even if it is a 503.
+async fn ask(
+    cache: &Cache,
+    origin: &Origin,
+    connection: &mut Connected,
+    request: &Request<Empty<Bytes>>,
+) -> Result<Response<Incoming>> {
     let limit = origin.timeout.map_or(mizuya_settings::Origin::DEFAULT_TIMEOUT, Into::into) + TIMEOUT_MARGIN;
     let mut attempt = 1;
     loop {
-        let response =
-            timeout(limit, try_ask(cache, origin.port, connection, path)).await.unwrap_or_else(|late| Err(late.into()));
+        let response = timeout(limit, try_ask(cache, origin.port, connection, request.clone()))
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
         let is_over = response.as_ref().is_ok_and(|response| response.status() != StatusCode::SERVICE_UNAVAILABLE);
         if is_over || attempt == ATTEMPTS {
             return response;
@@ -133,7 +158,12 @@ async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &
     }
 }
 
-async fn try_ask(cache: &Cache, port: i32, connection: &mut Connected, path: &str) -> Result<Response<Incoming>> {
+async fn try_ask(
+    cache: &Cache,
+    port: i32,
+    connection: &mut Connected,
+    request: Request<Empty<Bytes>>,
+) -> Result<Response<Incoming>> {
     let mut sender = if let Some(sender) = connection.take().filter(|sender| !sender.is_closed()) {
         sender
     } else {
@@ -142,11 +172,7 @@ async fn try_ask(cache: &Cache, port: i32, connection: &mut Connected, path: &st
         sender
     };
     sender.ready().await?;
-    let request = Request::head(path)
-        .header(header::HOST, "cache")
-        // Marks the request as a prefetch, so that the cache gives real clients priority.
-        .header("sec-purpose", "prefetch");
-    let response = sender.send_request(request.body(Empty::new())?).await?;
+    let response = sender.send_request(request).await?;
     *connection = Some(sender);
     Ok(response)
 }

@@ -8,6 +8,8 @@ use serde_json::{Value, json};
 
 use super::raw::{Message, Socket, ask, proxy_for};
 
+const OUTSIDER: &str = "192.175.48.1";
+
 struct Django {
     gunicorn: Process,
     address: SocketAddr,
@@ -31,9 +33,12 @@ impl Django {
     }
 
     fn behind_nginx(&self) -> (Process, SocketAddr) {
+        self.nginx(&self.url(""), "")
+    }
+
+    fn nginx(&self, url: &str, directives: &str) -> (Process, SocketAddr) {
         let address = self.network.http_address(2);
         let folder = self.network.folder();
-        let url = self.url("");
         let settings = format!(
             "daemon off; master_process off; pid pid; events {{}}
              http {{
@@ -41,7 +46,7 @@ impl Django {
                client_body_temp_path b; proxy_temp_path p; fastcgi_temp_path f; uwsgi_temp_path u; scgi_temp_path s;
                server {{
                  listen {address};
-                 location / {{ proxy_pass {url}; proxy_http_version 1.1; proxy_set_header Connection ''; }}
+                 location / {{ proxy_pass {url}; proxy_http_version 1.1; proxy_set_header Connection ''; {directives} }}
                }}
              }}"
         );
@@ -127,6 +132,38 @@ fn uncached_requests_and_their_responses_are_the_same_as_through_nginx() {
     }
 }
 
+const INGRESS: &str = "proxy_set_header Host $host; proxy_set_header X-Real-IP $remote_addr;
+    proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for; proxy_set_header X-Forwarded-Proto $scheme;
+    proxy_set_header X-Request-ID $request_id;";
+
+#[test]
+#[ignore = "needs gunicorn, Django and nginx"]
+fn browsers_behind_nginx_share_the_response_that_a_prefetch_has_stored() {
+    let django = Django::start();
+    let (_cluster, proxy) = proxy_for(django.url(""), Origin::default());
+    let (_nginx, ingress) = django.nginx(&format!("http://{proxy}"), INGRESS);
+    let prefetch = ["Sec-Purpose: prefetch", "X-Forwarded-For: any", "X-Real-IP: any", "X-Forwarded-Proto: http"];
+    assert_eq!(ask(proxy, "GET /a?shared", &prefetch, "").header("cache-status"), Some("mizuya; fwd=miss; stored"));
+    let usual = "Accept Accept-Language Accept-Encoding User-Agent Referer Origin DNT Priority Sec-CH-UA Sec-GPC \
+                 Sec-CH-UA-Platform Sec-Fetch-Dest Sec-Fetch-User Upgrade-Insecure-Requests CF-Ray CDN-Loop Via \
+                 X-Amz-Cf-Id X-Amzn-Trace-Id X-Forwarded-For";
+    for (client, name) in usual.split(' ').enumerate() {
+        let response = ask(ingress, "GET /a?shared", &[&format!("{name}: {client}")], "");
+        assert_eq!(response.header("cache-status"), Some("mizuya; hit"), "{name}");
+    }
+}
+
+#[test]
+#[ignore = "needs gunicorn and Django"]
+fn a_page_for_private_addresses_reaches_insiders_and_no_outsider() {
+    let django = Django::start();
+    let (_cluster, proxy) = proxy_for(django.url(""), Origin::default());
+    let clients = [("X-Forwarded-For: 9.9.9.9", 403), ("Accept: */*", 200), ("X-Forwarded-For: 10.1.2.3", 200)];
+    for (client, status) in [clients, clients].concat() {
+        assert_eq!(ask(proxy, "GET /internal?shared", &[client], "").status(), status, "{client}");
+    }
+}
+
 #[test]
 #[ignore = "needs gunicorn and Django"]
 fn a_shared_response_depends_on_the_public_address_but_not_on_the_client() {
@@ -147,14 +184,14 @@ fn a_shared_response_depends_on_the_public_address_but_not_on_the_client() {
             let hidden = ["X-Forwarded-For", "X-Real-IP", "X_Forwarded_Host", "X-Original-URL"];
             let hidden = hidden.map(|name| format!("{name}: 192.0.2.{client}")).join("\r\n");
             let response = ask(proxy, "GET /a?shared", &[&public, &hidden], "");
-            assert_eq!(seen(&response)["headers"], json!({ "host": django.address.to_string(), *name: value }));
-            assert_eq!(seen(&response)["scheme"] == "https", *value == "https");
+            let (host, value) = (django.address.to_string(), value.replace("host=", &format!("for={OUTSIDER};host=")));
+            let headers = json!({ "host": host, *name: value, "x-forwarded-for": OUTSIDER, "x-real-ip": OUTSIDER });
+            assert_eq!(seen(&response)["headers"], headers);
+            assert_eq!(seen(&response)["scheme"] == "https", value == "https");
             assert_eq!(response.header("cache-status"), Some(expected), "{public}");
         }
     };
     visit(&addresses, 1, "mizuya; fwd=miss; stored");
-    // The list of variants has replaced the first response.
-    visit(&addresses[..1], 1, "mizuya; fwd=miss; stored");
     visit(&addresses, 2, "mizuya; hit");
     cluster.client(1).expect(&[("INVALIDATE http:shop:/a?shared", ":1")]);
     visit(&addresses, 3, "mizuya; fwd=miss; stored");

@@ -79,6 +79,30 @@ async fn a_get_with_credentials_is_shared_only_if_ignore_headers_names_them() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_page_or_error_is_shared_between_the_values_of_an_unknown_header() {
+    let Setup { cluster, ports, .. } =
+        &Setup::start(1, Origin { error_ttl: Duration::from_mins(5), ..Origin::default() }).await;
+    for (name, path) in [
+        ("x-amzn-oidc-identity", "/page?cache-control=max-age=600"),
+        ("x-scope-orgid", "/missing?status=404"),
+        ("x-scope-orgid", "/busy?status=429"),
+    ] {
+        for (headers, body) in [(&[(name, "a")][..], "1"), (&[(name, "b")], "2"), (&[], "3"), (&[(name, "a")], "1")] {
+            assert_eq!(ports[0].get(path, headers).await.body, body, "{path} {headers:?}");
+        }
+    }
+    let counts = r#""keyedHeaders":{"x-amzn-oidc-identity":3,"x-scope-orgid":6}"#;
+    wait_until_async(
+        "the statistics have the headers",
+        async || cluster.http(1, "/_stats").1,
+        |it| it.contains(counts),
+    )
+    .await;
+    cluster.client(1).expect(&[("INVALIDATE http:shop:/page?cache-control=max-age=600", ":1")]);
+    assert_eq!(ports[0].get("/page?cache-control=max-age=600", &[("x-amzn-oidc-identity", "b")]).await.body, "4");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn default_ttl_caches_responses_that_state_no_lifetime() {
     let Setup { ports, .. } = &Setup::start(1, Origin::default()).await;
     for body in ["1", "2"] {

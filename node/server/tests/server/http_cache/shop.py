@@ -1,11 +1,12 @@
 """A Django application that describes each request as it sees it."""
 
 import hashlib
+import ipaddress
 import sys
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
-from django.http import HttpResponseRedirect, JsonResponse
+from django.http import HttpResponseForbidden, HttpResponseRedirect, JsonResponse
 from django.urls import re_path
 
 settings.configure(
@@ -19,6 +20,10 @@ settings.configure(
 
 def describe(request):
     print("began", request.path, file=sys.stderr, flush=True)
+    if request.path == "/internal":
+        client = request.headers.get("X-Forwarded-For", request.META["REMOTE_ADDR"]).split(", ")[0]
+        if not ipaddress.ip_address(client).is_private:
+            return HttpResponseForbidden()
     if "to" in request.GET:
         response = HttpResponseRedirect(request.build_absolute_uri(request.GET["to"]))
     else:
