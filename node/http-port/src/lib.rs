@@ -1,11 +1,18 @@
 //! The HTTP port of the node, the operator and the invalidation pod: health checks, metrics and status pages.
 //!
-//! The port is unauthenticated, so connections are limited in number and memory, and no client can lock out a health
-//! check.
+//! The port is unauthenticated, so connections are limited in number and memory. So that no client can make a probe
+//! fail, a crowd loses its own [connections], and all other pages are rendered at a limited rate.
 
-use std::{collections::VecDeque, pin::pin, time::Duration};
+mod connections;
 
-use axum::Router;
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::{Request, State},
+    middleware::{Next, from_fn_with_state},
+    response::Response,
+};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -13,13 +20,17 @@ use hyper_util::{
 };
 use tokio::{
     net::{TcpListener, TcpStream},
-    task::{AbortHandle, JoinSet},
-    time::sleep,
+    sync::Mutex,
+    task::{JoinSet, yield_now},
+    time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
-/// Beyond this limit, each new connection closes the oldest.
-const MAX_CONNECTIONS: usize = 64;
+use self::connections::Connections;
+
+const PROBES: [&str; 2] = ["/healthz", "/readyz"];
+/// The time after each other page in which no such page is rendered.
+const PAGE_PAUSE: Duration = Duration::from_millis(10);
 /// Timeout for reading a request's headers. It also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a request's headers, in bytes.
@@ -30,16 +41,15 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Serves until `stop` is cancelled, then finishes the requests in flight.
 pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToken) {
     let mut connections = JoinSet::new();
-    let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
+    let mut open = Connections::default();
+    let router = router.layer(from_fn_with_state(Arc::new(Mutex::new(Instant::now())), pace));
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => {
-                    by_age.retain(|connection| !connection.is_finished());
-                    if by_age.len() >= MAX_CONNECTIONS && let Some(oldest) = by_age.pop_front() {
-                        oldest.abort();
-                    }
-                    by_age.push_back(connections.spawn(serve_connection(stream, router.clone(), stop.clone())));
+                Ok((stream, client)) => {
+                    open.add(client.ip(), connections.spawn(serve_connection(stream, router.clone(), stop.clone())));
+                    // A probe that has sent its request is answered before further connections can displace it.
+                    yield_now().await;
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection to the HTTP port; trying again");
@@ -52,6 +62,18 @@ pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToke
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
+}
+
+/// Answers probes at once, and other requests one after another. `next_page` is the earliest time for that.
+async fn pace(State(next_page): State<Arc<Mutex<Instant>>>, request: Request, next: Next) -> Response {
+    if PROBES.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    let mut next_page = next_page.lock().await;
+    sleep_until(*next_page).await;
+    let response = next.run(request).await;
+    *next_page = Instant::now() + PAGE_PAUSE;
+    response
 }
 
 async fn serve_connection(stream: TcpStream, router: Router, stop: CancellationToken) {
@@ -67,5 +89,44 @@ async fn serve_connection(stream: TcpStream, router: Router, stop: CancellationT
     };
     if let Err(error) = served {
         tracing::debug!(%error, "a connection to the HTTP port failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use axum::routing::get;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpSocket,
+    };
+
+    use super::*;
+
+    async fn connect(from: &str, to: SocketAddr) -> TcpStream {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::new(from.parse().unwrap(), 0)).unwrap();
+        socket.connect(to).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_crowd_that_asks_for_metrics_and_reads_nothing_fails_no_probe() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let router = Router::new().route("/healthz", get("ok")).route("/metrics", get(std::future::pending::<()>));
+        tokio::spawn(serve(listener, router, CancellationToken::new()));
+        let mut probe = connect("127.0.0.1", address).await;
+        let mut crowd = Vec::new();
+        for _ in 0..200 {
+            let mut stranger = connect("127.0.0.2", address).await;
+            stranger.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.unwrap();
+            crowd.push(stranger);
+        }
+        assert_eq!(crowd[100].read(&mut [0]).await.unwrap_or_default(), 0);
+        probe.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await.unwrap();
+        let mut reply = String::new();
+        probe.read_to_string(&mut reply).await.unwrap();
+        assert!(reply.starts_with("HTTP/1.0 200 OK"), "{reply}");
     }
 }
