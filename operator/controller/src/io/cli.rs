@@ -16,6 +16,7 @@ use tracing::{error, info};
 use super::{
     api_client::{self, Proxy},
     controller::{self, Reconciler},
+    deadlines::{REQUEST_DEADLINE, with_deadline},
     http::{self, Health},
     leader_election::Election,
     metrics::Metrics,
@@ -215,12 +216,12 @@ async fn operate(arguments: RunArguments) -> anyhow::Result<()> {
     let reporter = Reporter { controller: MANAGER.to_owned(), instance: Some(identity) };
     let events = Recorder::new(client.clone(), reporter);
     let (caches, changes) = watches::watch(&client, arguments.namespace.as_deref(), events.clone(), &health.watches);
-    let reconciler = Reconciler::new(&client, caches, operator, health.metrics, events);
+    let reconciler = Reconciler::new(&client, caches, operator, health.metrics.clone(), events);
     let mut held = election.clone();
     // Renew the Lease in its own task, so that a busy controller cannot delay it.
     let mut holding = tokio::spawn(async move { held.hold().await });
     tokio::select! {
-        () = controller::run(changes, &reconciler, stopped) => holding.abort(),
+        () = controller::run(changes, &reconciler, &health, stopped) => holding.abort(),
         _ = &mut holding => {
             // Another process may be the leader now, so reconciles that are running must not continue (rule O7, leader
             // and live reads).
@@ -244,7 +245,8 @@ async fn client(metrics: Arc<Metrics>) -> anyhow::Result<Client> {
     // kube would retry a rejected call for minutes, by which time the decision may be stale. Let the next reconcile
     // decide again instead.
     config.default_retry = false;
-    api_client::client(config, proxy, move |request| metrics.request_sent(request.method()))
+    let client = api_client::client(config, proxy, move |request| metrics.request_sent(request.method()))?;
+    Ok(with_deadline(client, REQUEST_DEADLINE))
 }
 
 /// Derives the default node image from the image of the operator's own pod (rule O26, image names).

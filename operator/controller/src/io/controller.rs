@@ -10,18 +10,21 @@
 use std::{
     collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
+    panic::AssertUnwindSafe,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use kube::{Client, runtime::events::Recorder};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::{
     apply::{Applier, PlanAborted, node_calls::NodeCaller},
     error_status::write_error,
     expiring_cache::ExpiringCache,
+    http::{Health, TURN_EVERY},
     kubernetes_error::KubernetesError,
     metrics::{CacheGauges, Metrics},
     node_client::NodeClient,
@@ -48,6 +51,8 @@ const TOLERATED_REFUSAL: Duration = Duration::from_secs(10);
 const TOLERATED_FAILURE: Duration = Duration::from_mins(1);
 /// How long a write may keep failing with the same 404, 409 or 429 before the cluster is reported as `Stalled`.
 const TOLERATED_CONFLICT: Duration = Duration::from_secs(30);
+/// Each call has its own deadline. This one bounds their sum, and any wait that has none.
+const RECONCILE_DEADLINE: Duration = Duration::from_mins(2);
 /// TTL of the entries in `failing_since` and `conflicts`.
 const FAILURE_MAX_AGE: Duration = Duration::from_hours(1);
 
@@ -60,6 +65,10 @@ pub enum ReconcileError {
     /// The steps ran, but the status write failed.
     #[error(transparent)]
     Status(#[from] KubernetesError),
+    #[error("the reconcile has not ended within {RECONCILE_DEADLINE:?}")]
+    TimedOut,
+    #[error("the operator has panicked; please report this bug with its log")]
+    Panicked,
 }
 
 /// Reconciles clusters. Its state is only caches, so a new operator process can take over at any time.
@@ -103,13 +112,13 @@ impl Reconciler {
             return None;
         };
         let started = Instant::now();
-        let result = Box::pin(self.reconcile_steps(&cluster)).await;
+        let result = contained(Box::pin(self.reconcile_steps(&cluster)), RECONCILE_DEADLINE).await;
         self.metrics.reconciled(started.elapsed(), result.is_ok());
         if let (Err(_), Some(status)) = (&result, &cluster.status) {
             // A failing reconcile produces no report, but may have written `Stalled`: export the stored status.
             self.metrics.set_cache(name, &CacheGauges::new(&cluster.spec, status));
         }
-        let failure = if let Err(ReconcileError::Observe(error)) = &result { Some(error) } else { None };
+        let failure = result.as_ref().err().filter(|error| !matches!(error, ReconcileError::Status(_)));
         self.report_failure(&cluster, failure).await;
         Some(result.unwrap_or_else(|error| {
             warn!(cluster = name.name, namespace = name.namespace, %error, "reconcile failed");
@@ -173,20 +182,30 @@ impl Reconciler {
         }))
     }
 
-    /// Writes an observation error to the status once it has persisted. `None` resets the timer. An API server that has
-    /// just started may briefly reject valid requests.
-    async fn report_failure(&self, cluster: &CacheCluster, error: Option<&ObserveError>) {
+    /// Writes an error to the status once it has persisted. `None` resets the timer. An API server that has just
+    /// started may briefly reject valid requests.
+    async fn report_failure(&self, cluster: &CacheCluster, error: Option<&ReconcileError>) {
         let id = Identity::of(cluster);
         let Some(error) = error else {
             return self.failing_since.remove(&id.uid, ());
         };
-        let tolerated = if error.needs_user_action() { TOLERATED_REFUSAL } else { TOLERATED_FAILURE };
+        let is_refusal = matches!(error, ReconcileError::Observe(error) if error.needs_user_action());
+        let tolerated = if is_refusal { TOLERATED_REFUSAL } else { TOLERATED_FAILURE };
         match self.failing_since.get(&id.uid, ()) {
             None => self.failing_since.insert(&id.uid, (), Instant::now()),
             Some(since) if since.elapsed() < tolerated => {}
             Some(_) => write_error(&self.observer.client, &id.namespace, &id.name, &error.to_string()).await,
         }
     }
+}
+
+/// Keeps a reconcile's panic or endless wait from the other caches. Like a killed operator, it may end at any step.
+async fn contained<T>(
+    reconcile: impl Future<Output = Result<T, ReconcileError>>,
+    deadline: Duration,
+) -> Result<T, ReconcileError> {
+    let ended = timeout(deadline, AssertUnwindSafe(reconcile).catch_unwind()).await;
+    ended.map_err(|_| ReconcileError::TimedOut)?.map_err(|_| ReconcileError::Panicked)?
 }
 
 /// Builds a result that requeues the cluster soon, with backoff while `result` stays the same.
@@ -197,7 +216,7 @@ fn requeue_with_backoff(result: &impl ToString) -> ReconcileResult {
 }
 
 /// Runs the controller until `stop` resolves, then finishes the running reconciles.
-pub async fn run(mut changes: WatchChanges, reconciler: &Reconciler, stop: impl Future<Output = ()>) {
+pub async fn run(mut changes: WatchChanges, reconciler: &Reconciler, health: &Health, stop: impl Future<Output = ()>) {
     let mut stop = std::pin::pin!(stop);
     let start = Instant::now();
     let mut queue = WorkQueue::default();
@@ -211,6 +230,7 @@ pub async fn run(mut changes: WatchChanges, reconciler: &Reconciler, stop: impl 
     let reconcile = async |cluster: ClusterName| (reconciler.reconcile(&cluster).await, cluster);
     let mut running = FuturesUnordered::new();
     loop {
+        health.record_turn(Instant::now());
         while let Some(cluster) = queue.next(start.elapsed()) {
             running.push(reconcile(cluster));
         }
@@ -223,7 +243,7 @@ pub async fn run(mut changes: WatchChanges, reconciler: &Reconciler, stop: impl 
                 Some(result) => queue.finish(cluster, result, start.elapsed(), rand::random()),
                 None => queue.finish_deleted(cluster, start.elapsed()),
             },
-            () = tokio::time::sleep(next_at.saturating_sub(start.elapsed())) => {}
+            () = tokio::time::sleep(next_at.saturating_sub(start.elapsed()).min(TURN_EVERY)) => {}
             () = &mut stop => break,
         }
     }
@@ -307,7 +327,7 @@ mod tests {
     async fn any_error_that_lasts_is_written_to_the_status() {
         let setup = Setup::new(&json!({ "auth": { "secretName": "users" } }), StatusCode::INTERNAL_SERVER_ERROR);
         let Setup { cluster, reconciler, .. } = &setup;
-        let error = reconciler.decide(cluster).await.unwrap_err();
+        let error = reconciler.decide(cluster).await.unwrap_err().into();
         for (lasted, writes) in [(TOLERATED_REFUSAL, 0), (TOLERATED_FAILURE, 1)] {
             reconciler.failing_since.insert("1", (), Instant::now().checked_sub(lasted).unwrap());
             reconciler.report_failure(cluster, Some(&error)).await;
@@ -332,5 +352,12 @@ mod tests {
         let (_, plan) = setup.reconciler.decide(&setup.cluster).await.unwrap().unwrap();
         assert_eq!(plan.steps, []);
         assert_eq!(*setup.requests.lock(), ["GET /api/v1/namespaces/shop/secrets/users "]);
+    }
+
+    #[tokio::test]
+    async fn a_reconcile_that_panics_or_never_ends_is_an_error_of_its_own_cache() {
+        let endless = contained::<()>(std::future::pending(), Duration::ZERO).await;
+        let panicking = contained::<()>(async { panic!("injected") }, RECONCILE_DEADLINE).await;
+        assert!(matches!((endless, panicking), (Err(ReconcileError::TimedOut), Err(ReconcileError::Panicked))));
     }
 }

@@ -6,15 +6,20 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use axum::{Router, extract::State, http::StatusCode, routing::get};
 use mizuya_settings::both_families;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::{metrics::Metrics, watch_health::WatchHealth};
+
+/// How often the controller's loop turns at least, and after how long without a turn the process counts as hung.
+pub(super) const TURN_EVERY: Duration = Duration::from_secs(10);
+const MAX_STALL: Duration = Duration::from_mins(1);
 
 /// The state behind the health and metrics endpoints.
 #[derive(Clone, Default)]
@@ -22,9 +27,16 @@ pub struct Health {
     pub metrics: Arc<Metrics>,
     pub watches: Arc<WatchHealth>,
     is_ready: Arc<AtomicBool>,
+    /// `None` until this process runs the controller.
+    last_turn: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Health {
+    /// Records that the controller's loop is running.
+    pub(super) fn record_turn(&self, now: Instant) {
+        *self.last_turn.lock() = Some(now);
+    }
+
     /// Marks the process as connected to Kubernetes. A standby process is ready too.
     pub fn set_ready(&self) {
         self.is_ready.store(true, Ordering::Relaxed);
@@ -34,13 +46,20 @@ impl Health {
 /// Serves the endpoints. Returns only if the server fails.
 pub async fn serve(address: SocketAddr, health: Health) -> std::io::Result<()> {
     let routes = Router::new()
-        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .with_state(health);
     let listener = TcpListener::bind(&both_families(address)[..]).await?;
     mizuya_http_port::serve(listener, routes, CancellationToken::new()).await;
     Ok(())
+}
+
+async fn healthz(State(health): State<Health>) -> (StatusCode, &'static str) {
+    if health.last_turn.lock().is_some_and(|last| last.elapsed() > MAX_STALL) {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the controller stands still\n");
+    }
+    (StatusCode::OK, "ok\n")
 }
 
 async fn readyz(State(health): State<Health>) -> (StatusCode, String) {
@@ -60,7 +79,7 @@ async fn metrics(State(health): State<Health>) -> Result<([(&'static str, &'stat
 
 #[cfg(test)]
 mod tests {
-    use std::{net::IpAddr, time::Duration};
+    use std::net::IpAddr;
 
     use tokio::{io::AsyncReadExt, net::TcpStream, time::sleep};
 
@@ -83,6 +102,16 @@ mod tests {
             let mut reply = String::new();
             stream.read_to_string(&mut reply).await.unwrap();
             assert!(reply.starts_with("HTTP/1.0 200 OK"), "{host}: {reply}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_controller_that_stands_still_fails_its_probe() {
+        let health = Health::default();
+        for (ago, expected) in [(TURN_EVERY, StatusCode::OK), (MAX_STALL + TURN_EVERY, StatusCode::SERVICE_UNAVAILABLE)]
+        {
+            health.record_turn(Instant::now().checked_sub(ago).unwrap());
+            assert_eq!(healthz(State(health.clone())).await.0, expected);
         }
     }
 }

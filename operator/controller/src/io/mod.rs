@@ -8,6 +8,7 @@ pub mod certificates;
 #[allow(clippy::doc_markdown)] // its documentation is the text of --help
 pub mod cli;
 pub mod controller;
+mod deadlines;
 pub mod error_status;
 pub mod expiring_cache;
 pub mod http;
@@ -17,6 +18,7 @@ pub mod metrics;
 pub mod node_client;
 pub mod observe;
 pub mod readable;
+mod status_reply;
 pub mod status_writer;
 pub mod watch_health;
 pub mod watch_store;

@@ -7,10 +7,11 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client};
 use mizuya_pki::tls;
-use mizuya_wire::admin::admin_client::AdminClient;
+use mizuya_wire::admin::StatusReply;
 use tokio::io::DuplexStream;
 use tonic::transport::{Channel, Endpoint};
 
+use super::status_reply;
 use crate::logic::{
     names::Child,
     observed::{KubernetesState, secrets::HiddenFiles},
@@ -68,7 +69,7 @@ impl NodeAddress {
     }
 
     /// Converts a gRPC error status from this node.
-    pub fn refused(&self, status: &tonic::Status) -> NodeError {
+    fn refused(&self, status: &tonic::Status) -> NodeError {
         NodeError::Refused { member: self.member.clone(), cause: format!("{:?}: {}", status.code(), status.message()) }
     }
 }
@@ -83,14 +84,31 @@ pub enum NodeClient {
 }
 
 impl NodeClient {
-    /// Connects to a node. `timeout` applies to each call.
-    pub async fn connect(&self, node: &NodeAddress, timeout: Duration) -> Result<AdminClient<Channel>, NodeError> {
+    /// Asks a node for its status.
+    pub async fn status(&self, node: &NodeAddress, timeout: Duration) -> Result<StatusReply, NodeError> {
+        self.call(node, timeout, status_reply::call).await
+    }
+
+    /// Connects to a node, and makes a call. `timeout` covers the whole reply, and not only its headers.
+    pub async fn call<T, F: Future<Output = Result<T, tonic::Status>>>(
+        &self,
+        node: &NodeAddress,
+        timeout: Duration,
+        call: impl FnOnce(Channel) -> F,
+    ) -> Result<T, NodeError> {
+        let reply = tokio::time::timeout(timeout, call(self.connect(node).await?)).await;
+        reply
+            .unwrap_or_else(|_| Err(tonic::Status::cancelled("Timeout expired")))
+            .map_err(|status| node.refused(&status))
+    }
+
+    async fn connect(&self, node: &NodeAddress) -> Result<Channel, NodeError> {
         let failed =
             |error: &dyn std::error::Error| NodeError::Connect { address: node.uri.clone(), cause: with_causes(error) };
         let tls = tls::admin_client(&node.files.0, &node.member)
             .map_err(|error| NodeError::Certificate(error.to_string()))?;
         let endpoint = Endpoint::from_shared(node.uri.clone()).and_then(|endpoint| endpoint.tls_config(tls));
-        let endpoint = endpoint.map_err(|e| failed(&e))?.timeout(timeout);
+        let endpoint = endpoint.map_err(|e| failed(&e))?;
         let connecting = match self {
             // The endpoint's own timeout does not cover the TLS handshake.
             Self::Direct => {
@@ -106,7 +124,7 @@ impl NodeClient {
         };
         let channel =
             connecting.map_err(|_| NodeError::Connect { address: node.uri.clone(), cause: "timed out".to_owned() })?;
-        Ok(AdminClient::new(channel.map_err(|e| failed(&e))?))
+        channel.map_err(|e| failed(&e))
     }
 }
 

@@ -25,7 +25,6 @@ use kube::{
     api::{DynamicObject, ListParams},
 };
 use mizuya_pki::Files;
-use mizuya_wire::admin::{StatusReply, StatusRequest};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tracing::debug;
@@ -34,7 +33,7 @@ use super::{
     bounded::{Bounded, if_readable, unreadable},
     expiring_cache::ExpiringCache,
     kubernetes_error::{During, KubernetesError},
-    node_client::{NodeAddress, NodeClient, NodeError},
+    node_client::{NodeAddress, NodeClient},
     status_writer::WrittenVersions,
     watch_store::QUOTA,
     watched_object::Watched,
@@ -604,16 +603,10 @@ impl Observer {
     async fn poll(&self, kubernetes: &KubernetesState, ordinals: &BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
         let addresses = ordinals.iter().filter_map(|ordinal| Some((*ordinal, NodeAddress::of(kubernetes, *ordinal)?)));
         let calls = addresses.map(|(ordinal, node)| async move {
-            let reply = self.status(&node).await;
+            let reply = self.nodes.status(&node, STATUS_TIMEOUT).await;
             (ordinal, reply.map_err(|error| error.to_string()))
         });
         join_all(calls).await.into_iter().collect()
-    }
-
-    async fn status(&self, node: &NodeAddress) -> std::result::Result<StatusReply, NodeError> {
-        let mut client = self.nodes.connect(node, STATUS_TIMEOUT).await?;
-        let reply = client.status(StatusRequest {}).await.map_err(|status| node.refused(&status))?;
-        Ok(reply.into_inner())
     }
 }
 

@@ -4,8 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use mizuya_wire::admin::{
-    ApplySettingsRequest, CloseRequest, CordonRequest, DrainRequest, ForgetRequest, ReportEndedRequest, UncordonRequest,
+    ApplySettingsRequest, CloseRequest, CordonRequest, DrainRequest, ForgetRequest, ReportEndedRequest,
+    UncordonRequest, admin_client::AdminClient,
 };
+use tonic::{Status, transport::Channel};
 use tracing::{debug, info, warn};
 
 use crate::{
@@ -93,7 +95,10 @@ impl NodeCaller {
     }
 
     async fn call_node(&self, node: &NodeAddress, id: &Identity, call: &NodeCall) -> Result<(), NodeError> {
-        let mut client = self.client.connect(node, TIMEOUT).await?;
+        self.client.call(node, TIMEOUT, |channel| Self::send(AdminClient::new(channel), id, call)).await
+    }
+
+    async fn send(mut client: AdminClient<Channel>, id: &Identity, call: &NodeCall) -> Result<(), Status> {
         let reply = match call {
             NodeCall::Cordon { member } => client.cordon(CordonRequest { member: id.member(*member) }).await,
             NodeCall::Uncordon { member } => client.uncordon(UncordonRequest { member: id.member(*member) }).await,
@@ -107,9 +112,9 @@ impl NodeCaller {
             }
             NodeCall::ReportEnded(Incarnation { member, generation }) => {
                 let request = ReportEndedRequest { member: id.member(*member), generation: *generation };
-                return client.report_ended(request).await.map(drop).map_err(|status| node.refused(&status));
+                return client.report_ended(request).await.map(drop);
             }
         };
-        reply.map(drop).map_err(|status| node.refused(&status))
+        reply.map(drop)
     }
 }
