@@ -2446,6 +2446,9 @@ spec:
                   operator:
                     description: The operator that manages this cache.
                     properties:
+                      forbidsCustomPods:
+                        description: Whether the operator refuses `podTemplate.spec`, and images from other repositories than that of `nodeImage`.
+                        type: boolean
                       forbidsEgress:
                         default: false
                         description: Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.

@@ -43,7 +43,7 @@ rbac:
 replicaCount: 1
 updateStrategy: {}
 
-# Flags of the operator, such as --forbid-external-services and --forbid-egress: see SECURITY.md.
+# Flags of the operator, such as --forbid-external-services, --forbid-egress and --forbid-custom-pods: see SECURITY.md.
 extraArgs: []
 # Environment variables, such as [{name: RUST_LOG, value: debug}].
 extraEnv: []

@@ -49,6 +49,7 @@ pub struct InternalStatus {
 /// How the operator was installed. `kubectl mizuya plan` needs it to plan as the operator does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct OperatorFacts {
     /// Namespace that the operator runs in.
     pub namespace: String,
@@ -62,6 +63,9 @@ pub struct OperatorFacts {
     /// Whether the operator's NetworkPolicies allow egress only to the cache's nodes and to DNS.
     #[serde(default)]
     pub forbids_egress: bool,
+    /// Whether the operator refuses `podTemplate.spec`, and images from other repositories than that of `nodeImage`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forbids_custom_pods: bool,
     /// Minor version of Kubernetes when the operator started, such as 34.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes_minor: Option<i32>,

@@ -67,6 +67,7 @@ enum Command {
 }
 
 #[derive(Clone, Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 struct RunArguments {
     /// Manage only the CacheClusters in this namespace. Default: all namespaces.
     #[arg(long, env = "WATCH_NAMESPACE")]
@@ -89,6 +90,9 @@ struct RunArguments {
     /// the NetworkPolicies.
     #[arg(long, env = "MIZUYA_FORBID_EGRESS")]
     forbid_egress: bool,
+    /// Refuse CacheClusters with podTemplate.spec, or with an image from another repository than the node image.
+    #[arg(long, env = "MIZUYA_FORBID_CUSTOM_PODS")]
+    forbid_custom_pods: bool,
     /// Listen address for health checks and metrics.
     #[arg(long, env = "MIZUYA_HTTP_ADDR", default_value = "0.0.0.0:8080")]
     http_addr: SocketAddr,
@@ -211,6 +215,7 @@ async fn operate(arguments: RunArguments) -> anyhow::Result<()> {
         reads_nodes: arguments.namespace.is_none(),
         forbids_external_services: arguments.forbid_external_services,
         forbids_egress: arguments.forbid_egress,
+        forbids_custom_pods: arguments.forbid_custom_pods,
         kubernetes_minor,
     };
     let reporter = Reporter { controller: MANAGER.to_owned(), instance: Some(identity) };

@@ -24,10 +24,27 @@ fn forbidden(desired: &DesiredState<'_>) -> Option<&'static str> {
     if desired.operator.forbids_external_services && spec.service.r#type != ServiceType::ClusterIP {
         return Some("service.type: the operator runs with --forbid-external-services: use ClusterIP");
     }
+    if desired.operator.forbids_custom_pods {
+        if repository(&desired.image) != repository(&desired.operator.node_image) {
+            return Some(
+                "image: the operator runs with --forbid-custom-pods: set it to status.internal.operator.nodeImage, with \
+                 any tag",
+            );
+        }
+        if spec.pod_template.as_ref().is_some_and(|template| template.spec.is_some()) {
+            return Some("podTemplate.spec: the operator runs with --forbid-custom-pods: remove it");
+        }
+    }
     (desired.operator.forbids_egress && !spec.network.egress.rules.is_empty()).then_some(
         "network.egress.rules: the operator runs with --forbid-egress: remove them, and ask an administrator for a \
          NetworkPolicy",
     )
+}
+
+/// Returns an image's name without its tag and digest. A colon before a slash is that of the registry's port.
+fn repository(image: &str) -> &str {
+    let name = image.split_once('@').map_or(image, |(name, _)| name);
+    name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
 }
 
 /// The quorum settings of a cluster with `replicas` nodes.

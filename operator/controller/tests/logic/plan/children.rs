@@ -258,6 +258,24 @@ fn a_webhook_that_changes_the_image_does_not_make_a_new_operator_restart_pods() 
 }
 
 #[test]
+fn the_operators_flag_refuses_other_images_and_pod_specs_but_not_other_versions() {
+    let mut world = World::settled(3);
+    world.operator.forbids_custom_pods = true;
+    let mut is_refused = |image: &str, template: &str| {
+        world.edit(|spec| {
+            spec.image = Some(image.to_owned());
+            spec.pod_template = serde_json::from_str(template).unwrap();
+        });
+        world.decide().1.invalid_spec.is_some_and(|problem| problem.contains("--forbid-custom-pods"))
+    };
+    assert!(
+        !is_refused("node:2", r#"{"metadata": {"labels": {"team": "shop"}}}"#) && !is_refused("node@sha256:1", "null")
+    );
+    assert!(is_refused("other:1", "null") && is_refused("node:5000/other", "null"));
+    assert!(is_refused("node:1", r#"{"spec": {"containers": [{"name": "sidecar", "image": "other"}]}}"#));
+}
+
+#[test]
 fn the_operators_flags_refuse_external_services_and_open_no_egress() {
     let origins = serde_json::from_str(r#"[{"name": "api", "url": "https://api.example.com", "port": 8081}]"#).unwrap();
     let mut world = World::settled_with(CacheClusterSpec { origins, ..CacheClusterSpec::default() });
