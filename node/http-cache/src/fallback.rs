@@ -86,6 +86,10 @@ impl Storage for FallbackCache {
         self.update(key, |entry| if entry.is_some() { (Op::Nop, false) } else { (put_value(&value, ttl), true) })
     }
 
+    fn set_if_present(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
+        self.update(key, |entry| if entry.is_some() { (put_value(&value, ttl), true) } else { (Op::Nop, false) })
+    }
+
     fn expire(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
         self.update(key, |entry| (entry.map_or(Op::Nop, |entry| put(entry.content, ttl)), ()))
     }

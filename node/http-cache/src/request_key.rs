@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `http:NAME:/path`, for a `POST` with `#HASH` | the response without its body, or the names in its `Vary` |
+//! | `http:NAME:/path`, for a `POST` with `#HASH` | the response's head, or its `Vary`; empty during a miss |
 //! | `…#ID:HASH` | one variant, by `Vary`, the public address and the [keyed](HeaderRules::keyed) headers |
 //! | `…#body:ID` | a body |
 //! | `…#fill` | the fill lease of a response or a variant, and after a failed fill the error |

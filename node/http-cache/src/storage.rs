@@ -21,6 +21,8 @@ pub trait Storage: Send + Sync + 'static {
     fn set(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, ()>;
     /// `SET … NX`. Returns whether the key was written.
     fn set_if_absent(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool>;
+    /// `SET … XX`. Returns whether the key was written.
+    fn set_if_present(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool>;
     /// `PEXPIRE`.
     fn expire(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()>;
     /// `PEXPIRE … GT`.

@@ -41,11 +41,15 @@ impl Storage for SlowStorage {
     }
 
     fn set(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
+        self.entries.set(key, value, ttl)
+    }
+
+    fn set_if_present(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
         async move {
             if key == RESPONSE_KEY && !self.was_changed.swap(true, Ordering::Relaxed) {
                 request(*self.proxy.get().unwrap(), "POST").await;
             }
-            self.entries.set(key, value, ttl).await
+            self.entries.set_if_present(key, value, ttl).await
         }
         .boxed()
     }

@@ -1,4 +1,7 @@
 //! Handles a miss: requests the response from the origin, and stores it or its error.
+//!
+//! An invalidation deletes the URL's key. So a fill makes sure that the key exists before it asks the origin, and
+//! stores the response only if the key still does.
 
 use std::time::{Duration, SystemTime};
 
@@ -51,12 +54,19 @@ impl Exchange {
     /// Requests the response from the origin, renewing the lease meanwhile. Without a lease, nothing is stored.
     pub(super) async fn fill(self, found: Found, lease: Option<Lease>) -> Response<Body> {
         let Some(lease) = lease else { return self.ask_origin(&found, None).await };
+        let key = &self.request.key;
         let keep_lease = async {
             loop {
                 sleep(RENEW_INTERVAL).await;
                 self.renew(&lease).await;
+                let _ = self.storage.prolong(key.clone(), LEASE).await;
             }
         };
+        if found.value.is_none() && found.variants.is_none() {
+            let _ = self.storage.set_if_absent(key.clone(), Bytes::new(), LEASE).await;
+        } else {
+            let _ = self.storage.prolong(key.clone(), LEASE).await;
+        }
         if let Some(id) = found.orphaned_body {
             self.expire_body(id).await;
         }
@@ -262,9 +272,9 @@ impl Exchange {
             self.release(lease).await;
             return false;
         }
-        let is_written = self.write(found, &vary, headers, entry).await.is_ok();
+        let is_written = self.write(found, &vary, headers, entry).await.unwrap_or(false);
         if !self.release(lease).await {
-            // The invalidation that revoked the lease may have run before the entry was written, so delete the entry.
+            // The key may have been that of a later fill, after the invalidation that has revoked the lease.
             let _ = self.storage.delete(self.request.key.clone()).await;
             return false;
         }
@@ -286,13 +296,14 @@ impl Exchange {
         names
     }
 
+    /// Returns false if the URL was invalidated during the fill.
     async fn write(
         &self,
         found: &Found,
         vary: &[String],
         headers: &HeaderMap,
         entry: NewEntry,
-    ) -> Result<(), Unavailable> {
+    ) -> Result<bool, Unavailable> {
         let NewEntry { mut stored, body, ttl } = entry;
         let key = &self.request.key;
         if let Stored::Response(cached) = &mut stored {
@@ -305,7 +316,7 @@ impl Exchange {
             // An invalidation doesn't revoke a variant's lease. It deletes the list of variants, which must stay
             // deleted.
             self.storage.set(found.key.clone(), stored.encode(), ttl).await?;
-            return self.storage.prolong(key.clone(), ttl).await;
+            return self.storage.prolong(key.clone(), ttl).await.map(|()| true);
         }
         if !vary.is_empty() || self.request.needs_variant() {
             let variants = Variants { headers: vary.to_vec(), id: rand::random() };
@@ -313,7 +324,7 @@ impl Exchange {
             self.storage.set(variant, stored.encode(), ttl).await?;
             stored = Stored::Variants(variants);
         }
-        self.storage.set(key.clone(), stored.encode(), ttl).await
+        self.storage.set_if_present(key.clone(), stored.encode(), ttl).await
     }
 
     /// Renews the lease, and returns whether it is still valid.

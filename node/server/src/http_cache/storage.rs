@@ -94,6 +94,11 @@ impl Storage for ClusterStorage {
             .boxed()
     }
 
+    fn set_if_present(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
+        async move { Ok(self.call(CommandId::Set, &[&key, &value, b"XX", b"PX", &milliseconds(ttl)]).await? != Reply::Nil) }
+            .boxed()
+    }
+
     fn expire(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
         async move { self.call(CommandId::Pexpire, &[&key, &milliseconds(ttl)]).await.map(drop) }.boxed()
     }

@@ -103,6 +103,24 @@ async fn no_page_or_error_is_shared_between_the_values_of_an_unknown_header() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_response_whose_url_is_invalidated_while_it_is_in_flight_is_not_stored() {
+    const PATH: &str = "/held?cache-control=max-age=600";
+    let Setup { service, cluster, ports } = &Setup::start(2, Origin::default()).await;
+    // A miss, and the renewal of a stored response.
+    for (requests, headers) in [(1, &[][..]), (3, &[("cache-control", "no-cache")])] {
+        service.hold();
+        let invalidate = async {
+            wait_until_async("the origin has the request", async || service.requests("/held"), |it| *it == requests)
+                .await;
+            cluster.client(2).ask(&format!("INVALIDATE http:shop:{PATH}"));
+            service.release();
+        };
+        assert_eq!(join(ports[0].get(PATH, headers), invalidate).await.0.cache_status(), "fwd=miss");
+        assert_eq!(ports[0].get(PATH, &[]).await.body, (requests + 1).to_string());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn default_ttl_caches_responses_that_state_no_lifetime() {
     let Setup { ports, .. } = &Setup::start(1, Origin::default()).await;
     for body in ["1", "2"] {
