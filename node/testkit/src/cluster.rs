@@ -68,7 +68,7 @@ impl Cluster {
         Self { has_faults: true, ..self }
     }
 
-    /// Assigns these zones to the members in turn.
+    /// Assigns these zones, or `zone/machine`, to the members in turn.
     pub fn with_zones(self, zones: &'static [&'static str]) -> Self {
         Self { zones, ..self }
     }
@@ -119,7 +119,9 @@ impl Cluster {
             (None, Some(limit)) => self.cgroups.entry(member).or_insert_with(|| Cgroup::with_cpu_limit(limit)).node(),
             (Some(_), Some(_)) => panic!("a cluster can't have both host names and a CPU limit"),
         };
-        command.args(["--threads", "2", "--zone", self.zones[usize::from(member - 1) % self.zones.len()]]);
+        let place = self.zones[usize::from(member - 1) % self.zones.len()];
+        let (zone, machine) = place.split_once('/').unwrap_or((place, ""));
+        command.args(["--threads", "2", "--zone", zone, "--machine", machine]);
         command.envs(self.has_faults.then(|| ("MIZUYA_TEST_FAULTS", self.faults(member))));
         mark_packets(&mut command, member);
         self.processes.insert(member, Process::start_with(&mut command, &self.settings_of(member)));

@@ -130,7 +130,7 @@ pub struct Member {
     /// The failure domain across which copies are spread. Empty if unknown.
     pub zone: String,
     pub protocols: ProtocolRange,
-    /// The Kubernetes node or host, across which voters are spread within a zone. Empty if unknown.
+    /// The Kubernetes node or host, across which voters and copies are spread. Empty if unknown.
     pub machine: String,
     pub past: Past,
 }

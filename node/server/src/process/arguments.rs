@@ -94,7 +94,7 @@ pub struct Run {
     /// File to read the zone from if --zone is not set; startup waits up to 30 s for its content; `-` means no zone
     #[arg(long, value_name = "FILE", env = "MIZUYA_ZONE_FILE")]
     pub zone_file: Option<PathBuf>,
-    /// Machine that this member runs on; voters are chosen on different machines
+    /// Machine that this member runs on; voters and the copies of a key are kept on different machines
     #[arg(long, env = "MIZUYA_MACHINE", default_value = "")]
     pub machine: String,
     /// single (one node), ha (a replicated cluster) or disabled (stores nothing)

@@ -142,6 +142,15 @@ fn nodes_that_get_sigterm_hand_over_their_only_copies() {
 }
 
 #[test]
+fn five_nodes_in_one_zone_survive_a_machine_with_two_of_them() {
+    let mut cluster = Cluster::new(5).with_zones(&["a/1", "a/2", "a/3"]).started();
+    fill(cluster.client(1), 0..3000);
+    cluster.kill(1);
+    cluster.kill(4);
+    assert_eq!(count_after_recovery(&cluster, 2, 0..3000), 3000);
+}
+
+#[test]
 fn four_nodes_survive_the_zone_with_two_of_them() {
     let mut cluster = Cluster::new(4).with_zones(&["a", "b", "c"]).started();
     fill(cluster.client(1), 0..1000);

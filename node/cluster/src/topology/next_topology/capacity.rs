@@ -9,6 +9,7 @@ use crate::{
     topology::{
         Topology,
         memory_map::{BUILD_BELOW, MemoryMap, Size, percent_of},
+        placement::{Seat, Shared},
     },
 };
 
@@ -164,8 +165,8 @@ impl<'a> Capacity<'a> {
         }
     }
 
-    /// Chooses the member for a stand-in, beside the copies on `others`: in another zone if that evicts nothing, and
-    /// with the most free memory. Returns `None` if the partition fits on no other active member.
+    /// Chooses the member for a stand-in, beside the copies on `others`: in another zone or on another machine if that
+    /// evicts nothing, and with the most free memory. Returns `None` if the partition fits on no other active member.
     pub(super) fn choose(
         &self,
         topology: &Topology,
@@ -176,9 +177,9 @@ impl<'a> Capacity<'a> {
         let staying = || others.iter().filter(|id| topology.stays(**id)).filter_map(|id| topology.member(*id));
         let candidates = topology.in_state(MemberState::Active).filter(|member| !others.contains(&member.id));
         let best = candidates.filter(|member| self.fits(member.id, partition, limit(member.id))).min_by_key(|member| {
-            let shares_zone = !member.zone.is_empty() && staying().any(|other| other.zone == member.zone);
             let evicts = !self.fits(member.id, partition, Limit::AllEntries(100));
-            (evicts, shares_zone && !evicts, self.percent_used(member.id), self.load(member.id).copies)
+            let shared = if evicts { Shared::Nothing } else { Seat::of(member).shared_with_any(staying()) };
+            (evicts, shared, self.percent_used(member.id), self.load(member.id).copies)
         });
         best.map(|member| member.id)
     }

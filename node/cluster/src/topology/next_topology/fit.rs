@@ -12,7 +12,11 @@ use super::{
 };
 use crate::{
     membership::member::MemberId,
-    topology::{Assignment, memory_map::BUILD_BELOW},
+    topology::{
+        Assignment,
+        memory_map::BUILD_BELOW,
+        placement::{Seat, Shared},
+    },
 };
 
 /// The percentage of its budget up to which a move may fill a member, if there is a choice.
@@ -75,12 +79,12 @@ impl Next<'_> {
     }
 
     /// Whether a move may evict ordinary entries: it has waited long enough, and relieves a full member or separates
-    /// two copies in one zone. A member takes only a few such moves at a time, because it may be about to give others
-    /// away.
+    /// two copies in one zone or on one machine. A member takes only a few such moves at a time, because it may be
+    /// about to give others away.
     fn is_worth_evictions(&self, planned: Move, from: MemberId, others: &[MemberId], capacity: &Capacity<'_>) -> bool {
-        let zone = |id| self.topology.member(id).map(|member| &member.zone).filter(|zone| !zone.is_empty());
-        let shares_zone = |id| zone(id).is_some() && others.iter().any(|other| zone(*other) == zone(id));
-        let is_useful = capacity.percent_used(from) >= BUILD_BELOW || shares_zone(from) && !shares_zone(planned.to);
+        let others = || others.iter().filter_map(|id| self.topology.member(*id));
+        let shared = |id| self.topology.member(id).map_or(Shared::Nothing, |it| Seat::of(it).shared_with_any(others()));
+        let is_useful = capacity.percent_used(from) >= BUILD_BELOW || shared(planned.to) < shared(from);
         self.input.overdue.rebalance
             && is_useful
             && capacity.percent_used(planned.to) < FULL

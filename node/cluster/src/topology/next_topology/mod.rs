@@ -215,7 +215,7 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
 /// Completes the first topology of a cluster: places the partitions on its members (rule T4, who may vote).
 pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology {
     topology.elect(max_voters);
-    let seats: Vec<Seat<'_>> = topology.live().map(|m| Seat { id: m.id, zone: &m.zone }).collect();
+    let seats: Vec<Seat<'_>> = topology.live().map(Seat::of).collect();
     let target = place(&seats, &topology.partitions, topology.live.factor, topology.hash_seed);
     let counter = topology.ballot.counter;
     for (assignment, members) in topology.partitions.iter_mut().zip(target) {

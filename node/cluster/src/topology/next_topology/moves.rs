@@ -119,7 +119,7 @@ impl Next<'_> {
         if seated.len() > self.topology.live.factor as usize && !mutant!("surge_node_takes_its_share") {
             seated.retain(|member| Some(&member.name) != self.input.surge_node.as_ref());
         }
-        seated.into_iter().map(|member| Seat { id: member.id, zone: &member.zone }).collect()
+        seated.into_iter().map(Seat::of).collect()
     }
 
     fn is_seated(&self, member: &Member) -> bool {

@@ -5,8 +5,8 @@
 //! copy of each partition: `a` has three partitions, `b` two, the new member `c` none. Moving a unit from `a` to `c`
 //! costs one move and saves a missing share, so it is done. Moving another would only shift the shortage, so it is not.
 
-/// The cost of a unit. Each price is 2^20 times the previous one, and no cycle is long enough to add up to the next
-/// price, so costs compare lexicographically.
+/// The cost of a unit. The prices are so far apart that no cycle adds up to the next one, so costs compare
+/// lexicographically.
 pub(super) type Cost = i128;
 
 /// Price of a unit above the share, times the number of units above it.
@@ -19,8 +19,17 @@ pub(super) const MOVE: Cost = 1 << 40;
 pub(super) const SHARE: Cost = 1 << 60;
 /// Price of two copies of a partition in one zone.
 pub(super) const ZONE: Cost = 1 << 80;
+/// Further price of two copies on one machine.
+pub(super) const MACHINE: Cost = 1 << 90;
 /// Price of a unit above the cap, times the number of units above it. An arrangement within the caps always exists.
 pub(super) const CAP: Cost = 1 << 100;
+
+/// The numbers of a seat's zone and machine, which are below the number of seats. A machine is in one zone.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) zone: usize,
+    pub(super) machine: usize,
+}
 
 /// A member's current relation to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +51,7 @@ pub(super) const PRIMARIES: Prices = [0, CHOICE, MOVE, 2 * MOVE];
 /// How many units a seat should have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share {
-    /// The share, rounded down. No seat has less unless caps or zones require it.
+    /// The share, rounded down. No seat has less unless caps, machines or zones require it.
     floor: u32,
     /// The most that a seat may have.
     cap: u32,
@@ -97,7 +106,7 @@ struct Hop {
 /// An assignment of units to seats. The tables have a row per partition and a column per seat.
 pub(super) struct Flow<'a> {
     seats: usize,
-    zone_of: Vec<usize>,
+    places: Vec<Place>,
     weights: &'a [u32],
     share: Share,
     prices: Prices,
@@ -105,8 +114,9 @@ pub(super) struct Flow<'a> {
     pub(super) grades: Vec<Option<Grade>>,
     pub(super) holders: Vec<Vec<usize>>,
     held: Vec<bool>,
-    /// Number of a partition's units in each zone.
-    crowd: Vec<u32>,
+    /// Number of a partition's units in each zone, and on each machine.
+    in_zone: Vec<u16>,
+    on_machine: Vec<u16>,
     /// Partitions of each seat.
     loads: Vec<Vec<usize>>,
     /// Cheapest way from each seat (row) to each other (column).
@@ -114,18 +124,19 @@ pub(super) struct Flow<'a> {
 }
 
 impl<'a> Flow<'a> {
-    pub(super) fn new(zone_of: Vec<usize>, weights: &'a [u32], share: Share, prices: Prices) -> Self {
-        let seats = zone_of.len();
+    pub(super) fn new(places: Vec<Place>, weights: &'a [u32], share: Share, prices: Prices) -> Self {
+        let seats = places.len();
         Self {
             seats,
-            zone_of,
+            places,
             weights,
             share,
             prices,
             grades: Vec::new(),
             holders: vec![Vec::new(); weights.len() / seats],
             held: vec![false; weights.len()],
-            crowd: vec![0; weights.len()],
+            in_zone: vec![0; weights.len()],
+            on_machine: vec![0; weights.len()],
             loads: vec![Vec::new(); seats],
             arcs: Vec::new(),
         }
@@ -185,8 +196,11 @@ impl<'a> Flow<'a> {
         self.grades[partition * self.seats + seat].map_or(CAP, |grade| self.prices[grade as usize])
     }
 
+    /// Returns the price of the partition's units in a seat's zone and on its machine, for one more unit there.
     fn crowd(&self, partition: usize, seat: usize) -> Cost {
-        Cost::from(self.crowd[partition * self.seats + self.zone_of[seat]])
+        let Place { zone, machine } = self.places[seat];
+        let row = partition * self.seats;
+        ZONE * Cost::from(self.in_zone[row + zone]) + MACHINE * Cost::from(self.on_machine[row + machine])
     }
 
     fn may_add(&self, partition: usize, seat: usize) -> bool {
@@ -195,36 +209,36 @@ impl<'a> Flow<'a> {
     }
 
     fn price_of_holding(&self, partition: usize, seat: usize) -> Cost {
-        let zone = ZONE * (self.crowd(partition, seat) - 1);
-        self.price(partition, seat) + zone + self.share.price(self.load(seat))
+        let crowd = self.crowd(partition, seat) - ZONE - MACHINE;
+        self.price(partition, seat) + crowd + self.share.price(self.load(seat))
     }
 
     fn price_of_adding(&self, partition: usize, seat: usize) -> Cost {
-        let zone = ZONE * self.crowd(partition, seat);
-        self.price(partition, seat) + zone + self.share.price(self.load(seat) + 1)
+        self.price(partition, seat) + self.crowd(partition, seat) + self.share.price(self.load(seat) + 1)
     }
 
     /// Returns the cost of moving a unit between two seats, excluding the loads.
     fn price_of_shift(&self, partition: usize, from: usize, to: usize) -> Cost {
-        let zone = if self.zone_of[from] == self.zone_of[to] {
-            0
-        } else {
-            ZONE * (self.crowd(partition, to) - self.crowd(partition, from) + 1)
-        };
-        self.price(partition, to) - self.price(partition, from) + zone
+        let [old, new] = [self.places[from], self.places[to]];
+        // The unit itself counts in the crowd that it leaves.
+        let own = ZONE * Cost::from(old.zone != new.zone) + MACHINE * Cost::from(old.machine != new.machine);
+        let crowd = self.crowd(partition, to) - self.crowd(partition, from) + own;
+        self.price(partition, to) - self.price(partition, from) + crowd
     }
 
     fn put(&mut self, partition: usize, seat: usize) {
         self.holders[partition].push(seat);
         self.held[partition * self.seats + seat] = true;
-        self.crowd[partition * self.seats + self.zone_of[seat]] += 1;
+        self.in_zone[partition * self.seats + self.places[seat].zone] += 1;
+        self.on_machine[partition * self.seats + self.places[seat].machine] += 1;
         self.loads[seat].push(partition);
     }
 
     fn remove(&mut self, partition: usize, seat: usize) {
         self.holders[partition].retain(|&holder| holder != seat);
         self.held[partition * self.seats + seat] = false;
-        self.crowd[partition * self.seats + self.zone_of[seat]] -= 1;
+        self.in_zone[partition * self.seats + self.places[seat].zone] -= 1;
+        self.on_machine[partition * self.seats + self.places[seat].machine] -= 1;
         self.loads[seat].retain(|&other| other != partition);
     }
 
@@ -284,8 +298,8 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Reduces a cycle until no partition crosses zones twice in it. Otherwise its price need not be the sum of its
-    /// hops, because two units could enter one zone. Such a cycle splits into two, at least one of which is negative.
+    /// Reduces a cycle until no two of its hops cross. Otherwise its price need not be the sum of its hops, because two
+    /// units could enter one zone or machine. Such a cycle splits into two, at least one of which is negative.
     fn simple(&self, mut cycle: Vec<Hop>) -> Vec<Hop> {
         while let Some((first, second)) = self.crossing(&cycle) {
             let joined = |from: usize, to: usize| Hop { from: cycle[from].from, to: cycle[to].to, ..cycle[first] };
@@ -301,13 +315,21 @@ impl<'a> Flow<'a> {
         cycle
     }
 
-    /// Finds two hops that move the same partition between zones. Hops within a zone can't interfere.
+    /// Finds two hops of one partition whose ways meet: both change the zone, or both change the machine and have a
+    /// zone in common. Other hops can't interfere.
     fn crossing(&self, cycle: &[Hop]) -> Option<(usize, usize)> {
-        let crosses = |hop: &Hop| hop.partition.filter(|_| self.zone_of[hop.from] != self.zone_of[hop.to]);
+        let way = |hop: &Hop| {
+            let partition = hop.partition?;
+            let [from, to] = [self.places[hop.from], self.places[hop.to]];
+            (from.machine != to.machine).then_some((partition, [from.zone, to.zone]))
+        };
         (0..cycle.len()).find_map(|first| {
-            let partition = crosses(&cycle[first])?;
-            let second = (first + 1..cycle.len()).find(|&second| crosses(&cycle[second]) == Some(partition))?;
-            Some((first, second))
+            let (partition, zones) = way(&cycle[first])?;
+            let meets = |(other, [from, to]): (usize, [usize; 2])| {
+                other == partition
+                    && (zones[0] != zones[1] && from != to || zones.contains(&from) || zones.contains(&to))
+            };
+            Some((first, (first + 1..cycle.len()).find(|&second| way(&cycle[second]).is_some_and(meets))?))
         })
     }
 
@@ -382,7 +404,8 @@ mod tests {
     #[test]
     fn two_units_of_a_partition_do_not_enter_a_zone_in_one_cycle() {
         let weights = vec![0; 3 * 4];
-        let mut flow = Flow::new(vec![0, 1, 2, 2], &weights, Share::of(4, 4), COPIES);
+        let places = [(0, 0), (1, 1), (2, 2), (2, 3)].map(|(zone, machine)| Place { zone, machine });
+        let mut flow = Flow::new(places.into(), &weights, Share::of(4, 4), COPIES);
         flow.grades = vec![Some(Grade::InSync); weights.len()];
         flow.grades[2 * 4] = Some(Grade::New);
         for (partition, seat) in [(0, 0), (0, 1), (1, 2), (2, 3)] {

@@ -7,7 +7,7 @@
 //! The goals, most important first:
 //!
 //! 1. no member exceeds its cap, which is 10 % above its share
-//! 2. copies of a partition are in different zones
+//! 2. copies of a partition are on different machines, and then in different zones
 //! 3. no member has less than its share while others have more
 //! 4. few moves
 //! 5. in-sync copies are kept rather than copies that are being built
@@ -22,9 +22,9 @@ mod tests;
 
 use mizuya_store::entries::mix;
 
-use self::flow::{COPIES, Flow, Grade, PRIMARIES, Share};
+use self::flow::{COPIES, Flow, Grade, PRIMARIES, Place, Share};
 use super::Assignment;
-use crate::membership::member::MemberId;
+use crate::membership::member::{Member, MemberId};
 
 /// The members for each partition, without duplicates and with the primary first. Empty if there is no seat at all.
 pub type Target = Vec<Vec<MemberId>>;
@@ -33,8 +33,37 @@ pub type Target = Vec<Vec<MemberId>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seat<'a> {
     pub id: MemberId,
-    /// Empty if unknown. Such a member counts as a zone of its own.
+    /// Empty if unknown. The member's machine then counts as a zone of its own.
     pub zone: &'a str,
+    /// Empty if unknown. Such a member counts as a machine of its own.
+    pub machine: &'a str,
+}
+
+/// What would take two members down at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Shared {
+    Nothing,
+    Zone,
+    Machine,
+}
+
+impl<'a> Seat<'a> {
+    pub(crate) fn of(member: &'a Member) -> Self {
+        Self { id: member.id, zone: &member.zone, machine: &member.machine }
+    }
+
+    pub(crate) fn shared_with(self, other: Self) -> Shared {
+        match (self.zone == other.zone, self.machine == other.machine) {
+            (true, true) if !self.machine.is_empty() => Shared::Machine,
+            (true, _) if !self.zone.is_empty() => Shared::Zone,
+            _ => Shared::Nothing,
+        }
+    }
+
+    /// Returns the most that this seat shares with one of `others`.
+    pub(crate) fn shared_with_any(self, others: impl Iterator<Item = &'a Member>) -> Shared {
+        others.map(|other| self.shared_with(Self::of(other))).max().unwrap_or(Shared::Nothing)
+    }
 }
 
 /// Plans `factor` copies of each partition, or one on every seat if there are fewer.
@@ -63,7 +92,7 @@ pub(crate) fn place_and_adjust(
     let weights = weights(&seats, current.len(), hash_seed);
     let grades = grades(&seats, current);
 
-    let mut copies = Flow::new(zones(&seats), &weights, Share::of_copies(current.len(), seats.len(), factor), COPIES);
+    let mut copies = Flow::new(places(&seats), &weights, Share::of_copies(current.len(), seats.len(), factor), COPIES);
     copies.grades = grades.iter().copied().map(Some).collect();
     copies.start(factor, |grade| grade != Grade::New);
     copies.improve();
@@ -71,8 +100,8 @@ pub(crate) fn place_and_adjust(
         copies.holders.iter().map(|holders| holders.iter().map(|&seat| seats[seat].id).collect()).collect();
     adjust(&mut holders);
 
-    let own_zones = (0..seats.len()).collect();
-    let mut primaries = Flow::new(own_zones, &weights, Share::of_primaries(current.len(), seats.len()), PRIMARIES);
+    let apart = (0..seats.len()).map(|seat| Place { zone: seat, machine: seat }).collect();
+    let mut primaries = Flow::new(apart, &weights, Share::of_primaries(current.len(), seats.len()), PRIMARIES);
     let held = holders.iter().flat_map(|holders| seats.iter().map(|seat| holders.contains(&seat.id)));
     primaries.grades = grades.iter().zip(held).map(|(&grade, held)| held.then_some(grade)).collect();
     primaries.start(1, |grade| grade == Grade::Primary);
@@ -95,11 +124,13 @@ fn weights(seats: &[Seat<'_>], partitions: usize, hash_seed: u64) -> Vec<u32> {
     (0..partitions).flat_map(|partition| seats.iter().map(move |seat| weight(partition, seat.id))).collect()
 }
 
-/// Maps each seat to a zone index.
-fn zones(seats: &[Seat<'_>]) -> Vec<usize> {
-    let first = |seat: &Seat<'_>| seats.iter().position(|other| other.zone == seat.zone);
-    let zone = |(index, seat): (usize, &Seat<'_>)| first(seat).filter(|_| !seat.zone.is_empty()).unwrap_or(index);
-    seats.iter().enumerate().map(zone).collect()
+/// Numbers each zone and machine by its first seat.
+fn places(seats: &[Seat<'_>]) -> Vec<Place> {
+    let first = |index: usize, shared: Shared| {
+        seats.iter().position(|other| seats[index].shared_with(*other) >= shared).unwrap_or(index)
+    };
+    let place = |index| Place { zone: first(index, Shared::Zone), machine: first(index, Shared::Machine) };
+    (0..seats.len()).map(place).collect()
 }
 
 /// Returns the grade of each seat for each partition.

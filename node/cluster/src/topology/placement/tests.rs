@@ -7,7 +7,7 @@ use crate::topology::{Copy, SyncState};
 
 const SEED: u64 = 7;
 
-/// A cluster that grows and shrinks: its members by zone, and its topology with all copies in sync.
+/// A cluster that grows and shrinks: its members by `zone` or `zone/machine`, and a topology with all copies in sync.
 #[derive(Clone, Debug)]
 struct Cluster {
     members: Vec<(MemberId, String)>,
@@ -40,7 +40,8 @@ impl Cluster {
     }
 
     fn seats(&self) -> Vec<Seat<'_>> {
-        self.members.iter().map(|(id, zone)| Seat { id: *id, zone }).collect()
+        let seats = self.members.iter().map(|(id, place)| (*id, place.split_once('/').unwrap_or((place, ""))));
+        seats.map(|(id, (zone, machine))| Seat { id, zone, machine }).collect()
     }
 
     fn target(&self) -> Target {
@@ -254,16 +255,19 @@ fn unevenness(cluster: &Cluster, holders: &[Vec<MemberId>], floor: usize, cap: u
 }
 
 /// Scores an arrangement of copies, most important criterion first. Lower is better.
-fn score_of_copies(cluster: &Cluster, holders: &[Vec<MemberId>]) -> [usize; 6] {
+fn score_of_copies(cluster: &Cluster, holders: &[Vec<MemberId>]) -> [usize; 7] {
     let units = cluster.topology.len() * cluster.copies();
     let cap = cluster.cap(cluster.copies());
     let cap = cap.min(cluster.copies() * cluster.cap(1));
     let [above, below, uneven] = unevenness(cluster, holders, units / cluster.members.len(), cap);
-    let zone = |id: MemberId| cluster.members.iter().find(|member| member.0 == id).unwrap().1.as_str();
-    let [mut together, mut moves, mut choice] = [0; 3];
+    let seats = cluster.seats();
+    let seat = |id: MemberId| *seats.iter().find(|seat| seat.id == id).unwrap();
+    let [mut on_machine, mut together, mut moves, mut choice] = [0; 4];
     for (row, holders) in cluster.topology.iter().zip(holders) {
         let pairs = choices(holders, 2);
-        together += pairs.iter().filter(|ids| !zone(ids[0]).is_empty() && zone(ids[0]) == zone(ids[1])).count();
+        let sharing = |shared| pairs.iter().filter(|ids| seat(ids[0]).shared_with(seat(ids[1])) >= shared).count();
+        on_machine += sharing(Shared::Machine);
+        together += sharing(Shared::Zone);
         for &holder in holders {
             match row.copies.iter().position(|copy| copy.member == holder) {
                 None => moves += 1,
@@ -272,7 +276,7 @@ fn score_of_copies(cluster: &Cluster, holders: &[Vec<MemberId>]) -> [usize; 6] {
             }
         }
     }
-    [above, together, below, moves, choice, uneven]
+    [above, on_machine, together, below, moves, choice, uneven]
 }
 
 /// Scores a choice of primaries. Lower is better.
@@ -297,7 +301,7 @@ proptest! {
 
     #[test]
     fn nothing_better_exists(
-        zones in prop::collection::vec(prop::sample::select(vec!["", "a", "b"]), 1..=4),
+        zones in prop::collection::vec(prop::sample::select(vec!["", "/1", "a", "a/2", "a/3", "b/4"]), 1..=4),
         factor in 1..=3_u32,
         rows in prop::collection::vec(copies(), 4),
     ) {
@@ -429,10 +433,30 @@ fn copies_leave_room_for_the_cap_of_primaries() {
 }
 
 #[test]
+fn copies_are_on_different_machines_in_one_zone_in_two_and_without_any() {
+    for (factor, places) in [
+        (2, "a/1 a/1 a/2 a/2 a/3"),
+        (2, "/1 /1 /2 /2 /3"),
+        (3, "a/1 a/1 a/2 a/2 b/3 b/3 b/4 b/4"),
+        (3, "a/1 a/1 a/1 a/2 a/2 a/3 a/3 a/4 b/5 b/5 b/6"),
+    ] {
+        // As placed by a release that knows no machines.
+        let places: Vec<&str> = places.split(' ').collect();
+        let mut cluster = Cluster::of(256, factor, &Vec::from_iter(places.iter().map(|it| &it[..it.len() - 2])));
+        for (member, place) in cluster.members.iter_mut().zip(&places) {
+            member.1 = (*place).to_owned();
+        }
+        cluster.settle();
+        let [above_cap, on_one_machine, ..] = score_of_copies(&cluster, &cluster.target());
+        assert_eq!((above_cap, on_one_machine, cluster.settle()), (0, 0, 0), "{places:?}");
+    }
+}
+
+#[test]
 fn without_seats_nobody_holds_anything() {
     let current = vec![assignment(&[(1, true)]), assignment(&[])];
     assert_eq!(place(&[], &current, 2, SEED), [vec![], vec![]]);
-    assert!(place(&[Seat { id: MemberId(1), zone: "" }], &[], 2, SEED).is_empty());
+    assert!(place(&[Seat { id: MemberId(1), zone: "", machine: "" }], &[], 2, SEED).is_empty());
 }
 
 #[test]
