@@ -67,6 +67,7 @@ pub(super) fn flatten(yaml: &mut Value) -> Result<Vec<String>, SettingsError> {
         ));
     }
     let file: File = unknown::parse(&mut Value::Mapping(sections))?;
+    let is_member = file.cache.as_ref().is_some_and(Cache::is_member);
     let mut nested = file.cache.map(Cache::settings).transpose()?.unwrap_or_default();
     if let Some(name) = file.logging.and_then(|logging| logging.level) {
         let level = log::level(&name).ok_or_else(|| {
@@ -81,6 +82,10 @@ pub(super) fn flatten(yaml: &mut Value) -> Result<Vec<String>, SettingsError> {
                 "{name} is set both at the top of the file and by the section 'cache' or 'logging'; keep the nested one"
             )));
         }
+    }
+    // As in Olric.
+    if is_member {
+        settings.entry("replica_count".into()).or_insert(1.into());
     }
     let warning = || format!("these settings are for cc-relay itself, and not used here: {}", skipped.join(", "));
     Ok((!skipped.is_empty()).then(warning).into_iter().collect())
@@ -104,6 +109,10 @@ fn remove_settings_of_the_relay(settings: &mut Mapping) -> Vec<String> {
 }
 
 impl Cache {
+    fn is_member(&self) -> bool {
+        self.mode.as_deref() == Some("ha") && self.olric.as_ref().is_some_and(|olric| olric.embedded)
+    }
+
     /// Returns the settings under their names in the flat layout.
     fn settings(self) -> Result<Vec<(&'static str, Value)>, SettingsError> {
         let mode = self.mode.unwrap_or_else(|| "single".to_owned());
@@ -150,6 +159,8 @@ mod tests {
                 "{name: a, bind_addr: '0.0.0.0:4000', dmap_name: m, environment: wan, peers: ['b:4002'], \
                  replica_count: 3, read_quorum: 2, write_quorum: 3, member_count_quorum: 2, leave_timeout: 9s}",
             ),
+            ("cache: {mode: ha, olric: {embedded: true}}", "replica_count: 1"),
+            ("{replica_count: 3, cache: {mode: ha, olric: {embedded: true}}}", "replica_count: 3"),
             ("logging: {level: debug}", "log: info,mizuya=debug"),
             ("logging: {level: WARNING}", "log: warn"),
             ("providers: []", "mode: single"),

@@ -530,7 +530,7 @@ impl Default for Settings {
             environment: Environment::Lan,
             compatible_environment: None,
             hash_seed: None,
-            replica_count: 1,
+            replica_count: 2,
             read_quorum: 1,
             read_from: ReadFrom::Primary,
             write_quorum: 1,
