@@ -298,6 +298,7 @@ impl Node {
         let mut counted = 0;
         let mut lag = 0;
         let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
+        let listens_since = |name: &MemberName| Some(quorum_reachable_since?.max(outboxes.outbox(name).backlog_at()));
         let routing = self.routing();
         let has_new_rules = self.protection().has_new_groups.swap(false, Ordering::Acquire);
         let mut has_visited = false;
@@ -327,7 +328,7 @@ impl Node {
             if routing.reads_from_replicas {
                 copy.grant_reads(routing.epoch, clock.now);
             }
-            let report = copy.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
+            let report = copy.tick(clock.now, config.timing.replica_timeout, listens_since);
             if copy.is_waiting() {
                 copy.release_replies(&mut due);
                 copy.time_out_requests(clock.now, &mut due);

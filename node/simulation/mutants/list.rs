@@ -62,6 +62,15 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "rest_counts_as_silence",
         "scenarios::rests::a_partition_that_has_rested_waits_for_its_replica_and_expires_its_keys_like_a_busy_one",
     ),
+    mutant("backlog_counts_as_silence", "scenarios::load::a_replica_whose_changes_wait_behind_others_stays_in_sync"),
+    mutant(
+        "throttled_replica_counts_as_silent",
+        "scenarios::load::a_stream_that_is_held_up_costs_neither_of_its_members_a_replica",
+    ),
+    mutant(
+        "unread_confirmations_count_as_silence",
+        "scenarios::load::a_stream_that_is_held_up_costs_neither_of_its_members_a_replica",
+    ),
     mutant("failed_socket_ends_its_pipeline", SESSION_HISTORIES),
     mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),
     mutant("push_interrupts_a_reply", SESSION_HISTORIES),

@@ -1,6 +1,7 @@
 //! Heavy load on one partition, replica or client doesn't delay the others.
 
 use bytes::Bytes;
+use mizuya_cluster::effects::Effects;
 use mizuya_store::{
     partition::{Partition, partition_of},
     resp::Reply,
@@ -216,4 +217,52 @@ fn a_replica_gets_in_sync_although_its_partition_is_written_in_each_round_trip()
         cluster.run_for(1);
     }
     assert!(cluster.is_healthy(), "{}", cluster.trace());
+}
+
+/// Returns a cluster, and the partitions that host 0 replicates to host 1.
+fn pair_of_many_partitions() -> (Cluster, Vec<usize>) {
+    let spec = ClusterSpec { partitions: 256, frame_bytes: 8 << 10, ..ClusterSpec::THREE_NODES };
+    let mut cluster = Cluster::healthy(spec, 45);
+    cluster.run_for(1000);
+    let partitions = (0..256).filter(|partition| hosts_of(&cluster, *partition) == (0, 1)).collect();
+    (cluster, partitions)
+}
+
+fn epochs(cluster: &Cluster) -> Vec<impl Eq + std::fmt::Debug + use<>> {
+    cluster.nodes.processes().map(|process| process.node.epoch()).collect()
+}
+
+/// Rule W2, acknowledged writes. The last partition gets its turn after four replica timeouts.
+#[test]
+fn a_replica_whose_changes_wait_behind_others_stays_in_sync() {
+    let (mut cluster, partitions) = pair_of_many_partitions();
+    let before = epochs(&cluster);
+    cluster.world.network.bytes_per_ms[0][1] = 100;
+    let value = "x".repeat(320_000 / partitions.len());
+    for partition in &partitions {
+        cluster.begin(0, &words(&["SET", &key_of(&cluster, *partition), &value]));
+    }
+    assert_eq!(cluster.run_until_answers(partitions.len()), vec![Reply::OK; partitions.len()]);
+    assert_eq!(epochs(&cluster), before);
+}
+
+/// Rule W2, acknowledged writes. Host 1 takes 3 s for a frame of host 0, which has a change or a confirmation behind it.
+#[test]
+fn a_stream_that_is_held_up_costs_neither_of_its_members_a_replica() {
+    let (mut cluster, partitions) = pair_of_many_partitions();
+    let before = epochs(&cluster);
+    let reverse = (0..256).find(|partition| hosts_of(&cluster, *partition) == (1, 0)).expect("a partition");
+    cluster.world.network.bytes_per_ms[0][1] = 100;
+    cluster.begin(0, &words(&["SET", &key_of(&cluster, partitions[0]), &"x".repeat(300_000)]));
+    cluster.run_for(10);
+    cluster.begin(1, &words(&["SET", &key_of(&cluster, reverse), "value"]));
+    for _ in 0..30 {
+        let mut effects = Effects::default();
+        let node = cluster.nodes.node(1).expect("the node runs");
+        node.peers().stream_held_up(cluster.nodes.name(0), cluster.clock(1), &mut effects);
+        cluster.apply_effects(1, effects);
+        cluster.run_for(100);
+    }
+    assert_eq!(cluster.run_until_answers(2), [Reply::OK; 2]);
+    assert_eq!(epochs(&cluster), before);
 }

@@ -11,7 +11,10 @@ use crate::{
     control::{Sender, reachability::Verdict},
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName},
-    protocol::message::{Lane, Message, Path, Relayed},
+    protocol::{
+        message::{Lane, Message, Path, Relayed},
+        replication::Confirms,
+    },
 };
 
 /// A view of a [`Node`], returned by [`Node::peers`].
@@ -50,6 +53,19 @@ impl PeersApi<'_> {
     /// Reports, after [`Self::replies_lost`], that the peer has another data stream, so later replies will arrive.
     pub fn replies_resumed(self, peer: &MemberName) {
         self.node.shared.outboxes.outbox(peer).set_return_stream(true);
+    }
+
+    /// Reports that this member has paused reading a peer's data stream. Call it again while the pause lasts. Neither
+    /// member takes the confirmations that this delays for silence (rule W2, acknowledged writes).
+    pub fn stream_held_up(self, peer: &MemberName, clock: Clock, effects: &mut Effects) {
+        let outboxes = &self.node.shared.outboxes;
+        let outbox = outboxes.outbox(peer);
+        if !mutant!("unread_confirmations_count_as_silence") {
+            outbox.record_backlog(clock.now);
+        }
+        if outbox.take_due_notice(clock.now) && !mutant!("throttled_replica_counts_as_silent") {
+            outboxes.send(peer, Message::Confirms(Confirms::HELD_UP), effects);
+        }
     }
 
     /// Adds to the woken peers those whose streams carry their messages (rule T15, relays).
@@ -155,6 +171,9 @@ impl PeersApi<'_> {
                 if partitions.lock(digests.partition).compare_digests(&digests) {
                     cx.schedule_send(from, digests.partition);
                 }
+            }
+            Message::Confirms(confirms) if confirms == Confirms::HELD_UP => {
+                self.node.shared.outboxes.outbox(from).record_backlog(cx.now());
             }
             Message::Confirms(confirms) => {
                 let member = self.member_id(from, generation)?;

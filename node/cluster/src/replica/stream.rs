@@ -277,13 +277,13 @@ impl PartitionCopy {
         self.check_invariants();
     }
 
-    /// Probes replicas that are late to confirm, and detects those whose state has changed. `quorum_reachable_since` is
-    /// when this member began to hear a quorum: a member that is cut off itself must not report its replicas as silent.
+    /// Probes replicas that are late to confirm, and detects those whose state has changed. `listens_since` returns since
+    /// when a member's silence is its own fault, or `None` while this member is cut off.
     pub fn tick(
         &mut self,
         now: Millis,
         replica_timeout: Duration,
-        quorum_reachable_since: Option<Millis>,
+        listens_since: impl Fn(&MemberName) -> Option<Millis>,
     ) -> CopyReports {
         let last = self.last;
         let mut reports = CopyReports::default();
@@ -307,10 +307,10 @@ impl PartitionCopy {
             if !waits || has_rested {
                 copy.flow.heard_at = now;
             }
-            let silent = quorum_reachable_since
-                .is_some_and(|since| now >= copy.flow.heard_at.max(since) + replica_timeout)
-                || quorum_reachable_since.is_none() && mutant!("isolated_primary_gives_up_its_copies");
-            if silent {
+            let is_overdue = |since: Millis| now >= since + replica_timeout;
+            if is_overdue(copy.flow.heard_at) && listens_since(&copy.name).is_some_and(is_overdue)
+                || mutant!("isolated_primary_gives_up_its_copies") && listens_since(&copy.name).is_none()
+            {
                 copy.demote(Demotion::Silent);
             }
             let deserves_mark = !copy.state.in_sync() && copy.has_reached_target();

@@ -73,16 +73,18 @@ impl ReadThrottle {
 
     /// Waits for the pauses that reading `bytes` incurs, or until the throttle is off. A cancelled wait is not charged.
     pub(crate) async fn wait(&self, bytes: usize) {
-        self.wait_alone(&mut *self.unthrottled_bytes.lock().await, bytes).await;
+        self.wait_alone(&mut *self.unthrottled_bytes.lock().await, bytes, || {}).await;
     }
 
-    /// As [`ReadThrottle::wait`], for a reader that doesn't queue with the others, and keeps its own remainder.
-    pub(crate) async fn wait_alone(&self, unthrottled_bytes: &mut usize, bytes: usize) {
+    /// As [`ReadThrottle::wait`], for a reader that doesn't queue with the others, and keeps its own remainder. Calls
+    /// `on_pause` every few milliseconds.
+    pub(crate) async fn wait_alone(&self, unthrottled_bytes: &mut usize, bytes: usize, mut on_pause: impl FnMut()) {
         let total = *unthrottled_bytes + bytes;
         let mut rest = total;
         while self.is_on()
             && let Some(after_pause) = rest.checked_sub(self.bytes_per_pause.load(Ordering::Relaxed))
         {
+            on_pause();
             sleep(PAUSE).await;
             rest = after_pause;
         }

@@ -36,6 +36,7 @@ use super::{
     OURSELVES, PeerPort, StreamEvent,
     caller::Caller,
     frames::{Frames, OPENING_TIMEOUT, limit_receive_buffer, opening, receive_on_this_thread},
+    lag::Lag,
     large_frames::{claim, next_frame},
 };
 use crate::{engine::Engine, security::metered};
@@ -130,9 +131,11 @@ async fn receive(
     engine.links().peer_is_alive(name);
     let mut is_first = true;
     let mut unthrottled_bytes = 0;
+    let mut lag = Lag::default();
     while let Some(frame) = next_frame(&mut frames, name, engine).await? {
         let Frame { messages, datagrams, .. } = frame;
-        let Applied { has_entries, change_bytes } = apply_messages(engine, name, generation, messages).await?;
+        let Applied { has_entries, change_bytes } =
+            apply_messages(engine, name, generation, messages, &mut lag).await?;
         // The first frame contains a hello, after which this member opens a stream to the peer.
         if std::mem::take(&mut is_first) {
             engine.links().peers_changed.notify_one();
@@ -146,10 +149,19 @@ async fn receive(
         }
         port.throttle.charge(change_bytes);
         if change_bytes > 0 {
-            port.throttle.wait_alone(&mut unthrottled_bytes, change_bytes).await;
+            port.throttle
+                .wait_alone(&mut unthrottled_bytes, change_bytes, || report_pause(engine, name, &mut lag))
+                .await;
         }
     }
     Ok(())
+}
+
+fn report_pause(engine: &Engine, peer: &MemberName, lag: &mut Lag) {
+    engine.call(|node, clock, _, effects| {
+        lag.record_pause(clock.now);
+        node.peers().stream_held_up(peer, clock, effects);
+    });
 }
 
 /// What the messages of a frame have added to the store.
@@ -167,6 +179,7 @@ async fn apply_messages(
     from: &MemberName,
     generation: Generation,
     messages: Vec<wire::Message>,
+    lag: &mut Lag,
 ) -> io::Result<Applied> {
     let mut effects = Effects::default();
     let mut clock = engine.clock();
@@ -186,8 +199,7 @@ async fn apply_messages(
             applied.change_bytes += weight;
         }
         if let Message::Appends(Appends { sent, .. }) = &mut message {
-            // The time since the frame arrived must not prolong TTLs (rule W9, time left).
-            sent.0 = sent.0.wrapping_add(clock.now.since(received));
+            *sent = lag.sender_time(*sent, received, clock.now);
         }
         let mut rest = Some(message);
         while let Some(message) = rest {
@@ -198,6 +210,7 @@ async fn apply_messages(
                 yield_now().await;
                 // The stream can't wait for memory, because it also carries the fetches and confirmations that free it.
                 if engine.node().memory().room().is_exhausted() {
+                    report_pause(engine, from, lag);
                     sleep(PAUSE_WITHOUT_ROOM).await;
                 }
                 clock = engine.clock();

@@ -10,6 +10,7 @@ mod caller;
 pub(crate) mod diagnosis;
 mod frames;
 mod incoming;
+mod lag;
 mod large_frames;
 pub(crate) mod listener;
 pub(crate) mod outgoing;

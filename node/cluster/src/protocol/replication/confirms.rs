@@ -53,6 +53,9 @@ pub struct Confirm {
 pub struct Confirms(pub Bytes);
 
 impl Confirms {
+    /// No confirmation: the sender is holding up the receiver's stream, so its confirmations will be late.
+    pub const HELD_UP: Self = Self(Bytes::new());
+
     /// Decodes one confirmation after the other. An error is the last item.
     pub fn decode(&self) -> impl Iterator<Item = Result<Confirm, Malformed>> {
         let mut input = Reader(&self.0);
