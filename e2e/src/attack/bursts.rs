@@ -6,11 +6,12 @@ use super::evictions::{self, Evictions};
 use super::keys::{delete, store};
 use super::{Fullness, MIB, Target, repeat};
 use anyhow::{Context, Result, ensure};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -286,4 +287,22 @@ fn random_crowd(random: &mut StdRng) -> (usize, Work) {
         _ => (300, Work::Intersect(random.random_range(1000..50_000))),
     };
     (random.random_range(3..=most_clients), work)
+}
+
+/// Together the clients have more bytes in flight than the pods have free, and no value has the size of the ballast.
+pub(super) async fn write_in_pipelines(target: &Target) -> Result<()> {
+    const CLIENTS: usize = 3000;
+    const DEPTH: usize = 16;
+    const BYTES: usize = 3000;
+    let keys: Vec<String> = (0..CLIENTS * DEPTH / 2).map(|number| format!("crowd:{number}")).collect();
+    let clients = RawClient::open_many(&target.addresses, CLIENTS).await?;
+    let attacks = clients.into_iter().zip(keys.chunks(DEPTH).cycle()).map(async |(mut client, keys)| {
+        let writes: Vec<u8> = keys.iter().flat_map(|key| command(&[b"SET", key.as_bytes(), &[b'x'; BYTES]])).collect();
+        repeat(async || client.expect(&writes, &"+OK\r\n".repeat(DEPTH)).await).await
+    });
+    target.require_served_or_shed(join_all(attacks).await)?;
+    // The keys of clients that were shed may be missing.
+    RawClient::open(target.addresses[0]).await?.expect(&with_keys(&[b"DEL"], &keys), ":").await?;
+    target.stored_bytes.fetch_max(keys.len() * BYTES, Ordering::Relaxed);
+    Ok(())
 }

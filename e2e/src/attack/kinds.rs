@@ -138,6 +138,11 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| small_writes(target).boxed_local(),
     },
     Attack {
+        name: "3,000 clients write values of 3 kB in pipelines",
+        outcome: "every command succeeds, unless a full pod sheds its client",
+        run: |target| bursts::write_in_pipelines(target).boxed_local(),
+    },
+    Attack {
         name: "300 clients stall in the middle of an 8 MiB value",
         outcome: NO_EFFECT,
         run: |target| partial_values(target).boxed_local(),

@@ -1,9 +1,9 @@
 //! Runs hostile and misbehaving clients against a cache with little memory, under the checked load.
 //!
-//! An attack passes if it ends with the outcome that it states, no pod restarts, no command of the load fails, no
-//! acknowledged key is lost or wrong, and [few keys are evicted](evictions). The attacks run on an empty cache and
-//! again on a full one. All keys but the ballast have `eviction: last`, so both runs expect the same replies, except
-//! for [`Target::require_served_or_shed`].
+//! An attack passes if it ends with the outcome that it states, no pod restarts, no replica falls out of sync, no
+//! command of the load fails, no acknowledged key is lost or wrong, and [few keys are evicted](evictions). The attacks
+//! run on an empty cache and again on a full one. All keys but the ballast have `eviction: last`, so both runs expect
+//! the same replies, except for [`Target::require_served_or_shed`].
 
 mod bursts;
 mod client;
@@ -284,6 +284,7 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &mut Target, runs: &[(&
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
+        let epoch = cache.node_status(&cache.pod(0)).await?.epoch;
         let evictions = Evictions::begin(target).await?;
         let result = run_at_low_priority(attack, target)?;
         load.wait_for_writes(WRITES_AFTER_ATTACK).await.with_context(|| format!("after: {}", attack.name))?;
@@ -300,6 +301,8 @@ async fn attack_under_load(caches: &[&Cache; 2], target: &mut Target, runs: &[(&
         let mut failures: Vec<_> =
             load.take_error_texts().iter().map(|text| format!("the load failed {text}")).collect();
         failures.extend((restarts > before).then(|| format!("{} restarts", restarts - before)));
+        let topologies = cache.node_status(&cache.pod(0)).await?.epoch.abs_diff(epoch);
+        failures.extend((topologies > 0).then(|| format!("the topology changed {topologies} times")));
         failures.extend(result.err().map(|error| format!("expected that {}, but: {error:#}", attack.outcome)));
         failures.extend(evictions::check(target, evicted, displaced).err().map(|error| error.to_string()));
         for failure in failures {

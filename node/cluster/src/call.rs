@@ -193,6 +193,25 @@ impl<'a> CallContext<'a> {
         }
     }
 
+    /// Whether even small writes must wait until this member or a replica has freed pages (rule M7, room).
+    #[inline]
+    pub(crate) fn stops_writes(&self, partition: Partition) -> bool {
+        self.shared.partitions.room.stops_writes() && !mutant!("writes_go_on_at_the_limit")
+            || self.shared.outboxes.limit_notices.has_any(self.now()) && self.has_replica_at_limit(partition)
+    }
+
+    #[cold]
+    fn has_replica_at_limit(&self, partition: Partition) -> bool {
+        let is_at_limit = |member| self.shared.outboxes.limit_notices.is_at_limit(member, self.now());
+        self.shared
+            .view
+            .routing()
+            .topology
+            .as_ref()
+            .is_some_and(|it| it.assignment(partition).in_sync().any(is_at_limit))
+            && !mutant!("writes_go_on_at_a_replicas_limit")
+    }
+
     pub(crate) fn now(&self) -> Millis {
         self.clock.now
     }

@@ -266,6 +266,9 @@ impl Node {
             all.filter_map(|event| self.events().address(event).event).for_each(|event| event.send(None, effects));
         }
         self.shared.outboxes.tick(clock, effects);
+        if self.shared.partitions.room.is_at_limit() {
+            self.shared.outboxes.announce_limit(clock, effects);
+        }
         self.requests.tick(&mut self.call(clock, random, effects));
         self.relay_events(effects);
         self.interest_fence.advance(&self.shared, effects);
@@ -298,7 +301,7 @@ impl Node {
         let mut counted = 0;
         let mut lag = 0;
         let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
-        let listens_since = |name: &MemberName| Some(quorum_reachable_since?.max(outboxes.outbox(name).backlog_at()));
+        let progress_at = |name: &MemberName| outboxes.outbox(name).progress_at();
         let routing = self.routing();
         let has_new_rules = self.protection().has_new_groups.swap(false, Ordering::Acquire);
         let mut has_visited = false;
@@ -328,7 +331,7 @@ impl Node {
             if routing.reads_from_replicas {
                 copy.grant_reads(routing.epoch, clock.now);
             }
-            let report = copy.tick(clock.now, config.timing.replica_timeout, listens_since);
+            let report = copy.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since, progress_at);
             if copy.is_waiting() {
                 copy.release_replies(&mut due);
                 copy.time_out_requests(clock.now, &mut due);

@@ -57,12 +57,14 @@ pub struct Allowance {
     pub begun_work: i64,
     /// The resident size, not a growth, up to which a [claim](Room::claim) may take the process.
     pub ceiling: usize,
-    /// See [`Room::stops_writes`].
-    pub stops_writes: bool,
+    /// See [`Room::is_at_limit`].
+    pub is_at_limit: bool,
+    /// Writes wait for a moment, although the process is not at its limit.
+    pub pauses_writes: bool,
 }
 
 impl Allowance {
-    pub const NONE: Self = Self { new_work: 0, begun_work: 0, ceiling: 0, stops_writes: false };
+    pub const NONE: Self = Self { new_work: 0, begun_work: 0, ceiling: 0, is_at_limit: false, pauses_writes: false };
     pub const UNLIMITED: Self = Self { new_work: i64::MAX, begun_work: i64::MAX, ceiling: usize::MAX, ..Self::NONE };
 }
 
@@ -72,6 +74,7 @@ pub struct Room {
     full_at: AtomicIsize,
     exhausted_at: AtomicIsize,
     ceiling: AtomicUsize,
+    is_at_limit: AtomicBool,
     stops_writes: AtomicBool,
     claims: Pool,
     largest_claim: AtomicUsize,
@@ -100,6 +103,7 @@ impl Default for Room {
             full_at,
             exhausted_at,
             ceiling: usize::MAX.into(),
+            is_at_limit: false.into(),
             stops_writes: false.into(),
             claims: Pool::default(),
             largest_claim: 0.into(),
@@ -131,7 +135,8 @@ impl Room {
         self.full_at.store(allowance.new_work as isize, Relaxed);
         self.exhausted_at.store(allowance.begun_work as isize, Relaxed);
         self.ceiling.store(allowance.ceiling, Relaxed);
-        self.stops_writes.store(allowance.stops_writes, Relaxed);
+        self.is_at_limit.store(allowance.is_at_limit, Relaxed);
+        self.stops_writes.store(allowance.is_at_limit || allowance.pauses_writes, Relaxed);
     }
 
     /// Sets how a claim reads the resident size. The last measurement would miss a block that was being written.
@@ -199,6 +204,11 @@ impl Room {
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         GROWTH.load(Relaxed) >= self.exhausted_at.load(Relaxed)
+    }
+
+    /// Whether the process can't afford any write, including those that it would get as a replica.
+    pub fn is_at_limit(&self) -> bool {
+        self.is_at_limit.load(Relaxed)
     }
 
     /// Whether a primary has to wait before it stores anything. A write that evicts as much as it adds can still grow

@@ -189,6 +189,11 @@ impl Client {
         self.held.store(bytes, Ordering::Relaxed);
     }
 
+    /// Records that the node keeps the client waiting, until the next [`Client::set_held`].
+    pub(crate) fn await_node(&self) {
+        self.awaits_node.store(true, Ordering::Relaxed);
+    }
+
     /// Whether the client holds memory, and has kept the node waiting for [`Shedding::STALL`].
     pub(crate) fn is_stalled(&self, now: Millis) -> bool {
         self.held_bytes() > 0 && !self.awaits_node.load(Ordering::Relaxed) && self.is_quiet_for(Shedding::STALL, now)

@@ -41,9 +41,10 @@ const MAX_SENT_WHEN_FULL: usize = 4 * REQUEST_CHARGE;
 pub const MAX_IN_FLIGHT: usize = MAX_SENT / REQUEST_CHARGE;
 /// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
-/// Bytes of commands that every connection may hold without a reservation: normally, and while the room is full.
+/// Bytes of commands that every connection may hold without a reservation: normally, and the minimum and maximum while
+/// the room is full.
 pub(crate) const SMALL_COMMAND: usize = 64 << 10;
-const SMALL_COMMAND_WHEN_FULL: usize = 4 << 10;
+const SMALL_COMMAND_WHEN_FULL: (usize, usize) = (256, 4 << 10);
 /// Bytes of watched keys that every connection may hold without a reservation.
 const SMALL_WATCH: usize = 1 << 10;
 /// How long a client with a reservation may stall. Each 256 KiB that it sends or reads earns another second.
@@ -115,6 +116,10 @@ impl ClientMemory {
         self.replies.bytes()
     }
 
+    pub(crate) fn requests_within_share(&self) -> usize {
+        self.requests.bytes().min(self.room.share())
+    }
+
     /// Whether unread replies take their whole share.
     pub(crate) fn are_replies_at_limit(&self) -> bool {
         self.replies.bytes() >= self.room.share()
@@ -139,10 +144,20 @@ impl ClientMemory {
         if self.requests.bytes() >= self.room.share_for_new_work() { MAX_SENT_WHEN_FULL } else { MAX_SENT }
     }
 
-    /// Returns the bytes of commands that a connection may hold without a reservation.
+    /// Returns the bytes of commands that a connection may hold without a reservation, and read besides. In a full
+    /// room, that adds up to a share for all connections.
     #[inline]
-    pub(crate) fn small_input(&self) -> usize {
-        if self.room.is_full() { SMALL_COMMAND_WHEN_FULL } else { SMALL_COMMAND }
+    pub(crate) fn small_input(&self, connections: impl FnOnce() -> u64) -> usize {
+        let (least, most) = SMALL_COMMAND_WHEN_FULL;
+        let divided = || self.room.share() / 2 / connections().max(1) as usize;
+        if self.room.is_full() { divided().clamp(least, most) } else { SMALL_COMMAND }
+    }
+
+    /// Lengthens an interval while many connections wait, whose polls would starve the work that frees memory.
+    #[cold]
+    pub(crate) fn poll_interval(&self, least: Duration) -> Duration {
+        const PER_CONNECTION: Duration = Duration::from_micros(50);
+        least.max(PER_CONNECTION * self.waiting.reserved() as u32)
     }
 
     /// Returns the bytes that long reads may take without any room. Stalled clients may keep no more than that, or

@@ -125,17 +125,19 @@ impl Port {
     }
 
     /// Closes the connections that hold the most memory, and drops replies that are buffered for other nodes' clients.
-    /// Returns whether a connection was closed.
-    pub fn shed_clients(&self, shedding: Shedding) -> bool {
+    /// Returns whether a connection was closed. The container is charged `socket_bytes` for the kernel's buffers.
+    pub fn shed_clients(&self, shedding: Shedding, socket_bytes: usize) -> bool {
         // The replies for other nodes don't hold up this node's line of long reads.
         if self.memory.room.is_full() {
             self.backend.call(|node, _, _, effects| node.memory().drop_buffered_replies(shedding, effects));
         }
+        let mut most = self.memory.least_for_long_reads();
         if shedding == Shedding::Any {
+            // Requests in flight outlive their connection, so it is closed only to keep them within their share.
+            most = (most + self.memory.requests_within_share()).saturating_sub(socket_bytes);
             self.backend.call(|node, clock, _, effects| node.memory().shed_requests(clock, effects));
         }
-        let shed =
-            self.clients.select_for_shedding(shedding, self.memory.least_for_long_reads(), self.backend.clock().now);
+        let shed = self.clients.select_for_shedding(shedding, most, self.backend.clock().now);
         for id in &shed {
             self.backend.host().signal(*id, LateReply::Close);
         }
@@ -159,6 +161,11 @@ impl Port {
     /// How many connections clients have open.
     pub fn connection_count(&self) -> u64 {
         self.clients.traffic().open_connections
+    }
+
+    #[inline]
+    pub(crate) fn small_input(&self) -> usize {
+        self.memory.small_input(|| self.connection_count())
     }
 
     /// Counts a client that was turned away at the connection limit.

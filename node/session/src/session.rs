@@ -262,6 +262,8 @@ impl Session {
         let replies = self.outbox.queue.held_bytes() + self.waits.reply_bytes() + elsewhere;
         let bytes = commands + replies + self.pushes.held_bytes() + usize::from(self.label_bytes);
         let awaits_node = || !self.is_answered() && self.outbox.queue.unread_bytes() == 0;
+        // A connection that was shed would be selected again until its requests end, instead of one that can be closed.
+        let bytes = if self.outbox.is_broken() { 0 } else { bytes };
         self.client.set_held(bytes, awaits_node, || self.port.backend.clock().now);
     }
 

@@ -62,11 +62,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "rest_counts_as_silence",
         "scenarios::rests::a_partition_that_has_rested_waits_for_its_replica_and_expires_its_keys_like_a_busy_one",
     ),
-    mutant("backlog_counts_as_silence", "scenarios::load::a_replica_whose_changes_wait_behind_others_stays_in_sync"),
     mutant(
-        "throttled_replica_counts_as_silent",
-        "scenarios::load::a_stream_that_is_held_up_costs_neither_of_its_members_a_replica",
+        "writes_go_on_at_a_replicas_limit",
+        "scenarios::long_values::at_the_limit_only_the_commands_that_store_wait",
     ),
+    mutant("backlog_counts_as_silence", "scenarios::load::a_replica_whose_changes_wait_behind_others_stays_in_sync"),
     mutant(
         "unread_confirmations_count_as_silence",
         "scenarios::load::a_stream_that_is_held_up_costs_neither_of_its_members_a_replica",

@@ -1,13 +1,13 @@
 //! Heavy load on one partition, replica or client doesn't delay the others.
 
 use bytes::Bytes;
-use mizuya_cluster::effects::Effects;
+use mizuya_limits::Allowance;
 use mizuya_store::{
     partition::{Partition, partition_of},
     resp::Reply,
 };
 
-use super::failures::hosts_of;
+use super::{failures::hosts_of, overload::set_room};
 use crate::{
     cluster::{Cluster, SLOW_NETWORK},
     spec::ClusterSpec,
@@ -246,7 +246,7 @@ fn a_replica_whose_changes_wait_behind_others_stays_in_sync() {
     assert_eq!(epochs(&cluster), before);
 }
 
-/// Rule W2, acknowledged writes. Host 1 takes 3 s for a frame of host 0, which has a change or a confirmation behind it.
+/// Rule W2, acknowledged writes. Host 1 takes 3 s for a change of host 0, which has a confirmation behind it.
 #[test]
 fn a_stream_that_is_held_up_costs_neither_of_its_members_a_replica() {
     let (mut cluster, partitions) = pair_of_many_partitions();
@@ -256,11 +256,9 @@ fn a_stream_that_is_held_up_costs_neither_of_its_members_a_replica() {
     cluster.begin(0, &words(&["SET", &key_of(&cluster, partitions[0]), &"x".repeat(300_000)]));
     cluster.run_for(10);
     cluster.begin(1, &words(&["SET", &key_of(&cluster, reverse), "value"]));
+    set_room(&cluster, 1, Allowance { is_at_limit: true, ..Allowance::UNLIMITED });
     for _ in 0..30 {
-        let mut effects = Effects::default();
-        let node = cluster.nodes.node(1).expect("the node runs");
-        node.peers().stream_held_up(cluster.nodes.name(0), cluster.clock(1), &mut effects);
-        cluster.apply_effects(1, effects);
+        cluster.nodes.node(1).expect("the node runs").peers().stream_paused(cluster.nodes.name(0), cluster.clock(1));
         cluster.run_for(100);
     }
     assert_eq!(cluster.run_until_answers(2), [Reply::OK; 2]);

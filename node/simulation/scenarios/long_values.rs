@@ -82,15 +82,17 @@ fn at_the_limit_only_the_commands_that_store_wait() {
         &[&["MULTI"], &["INCR", "{t}count"], &["EXEC"]],
         &[&["WATCH", "other"], &["MULTI"], &["INCR", "{t}count"], &["EXEC"]],
     ];
-    for commands in writes {
+    for (commands, is_replica) in writes.into_iter().flat_map(|commands| [(commands, false), (commands, true)]) {
         let mut hosts = Hosts::new(1);
         hosts.cluster.ask(hosts.other, "SET {t}old 1");
-        set_room(&hosts.cluster, hosts.primary, Allowance { stops_writes: true, ..Allowance::UNLIMITED });
+        let host = if is_replica { 3 - hosts.primary - hosts.other } else { hosts.primary };
+        set_room(&hosts.cluster, host, Allowance { is_at_limit: true, ..Allowance::UNLIMITED });
+        hosts.cluster.run_for(100);
         let socket = hosts.send(commands);
         hosts.cluster.run_for(300);
         assert_eq!(hosts.cluster.ask(hosts.other, "DEL {t}old"), Reply::Integer(1));
         assert_eq!(hosts.cluster.ask(hosts.other, "GET {t}count"), Reply::Nil);
-        set_room(&hosts.cluster, hosts.primary, Allowance::UNLIMITED);
+        set_room(&hosts.cluster, host, Allowance::UNLIMITED);
         assert!(!hosts.cluster.replies(socket, commands.len()).iter().any(Reply::is_error));
         assert_eq!(hosts.cluster.ask(hosts.other, "INCR {t}count"), Reply::Integer(2));
     }

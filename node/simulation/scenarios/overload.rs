@@ -343,7 +343,7 @@ fn without_room_a_long_write_waits_on_the_node_of_its_client() {
     let long = "x".repeat(4 << 20);
     let pipeline = log.send_to(log.other, &[["SET", "{t}key", &long], ["SET", "{t}key", "short"]]);
     // This would refuse the write if the primary had kept it.
-    log.cluster.with_sessions(log.primary, |process| _ = process.port.shed_clients(Shedding::Any));
+    log.cluster.with_sessions(log.primary, |process| _ = process.port.shed_clients(Shedding::Any, 0));
     assert_eq!(log.cluster.replies(pipeline, 2), [Reply::OK, Reply::OK]);
     assert_eq!(log.cluster.ask(log.other, "GET {t}key"), Reply::text("short"));
 
@@ -428,7 +428,7 @@ fn a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused() {
             set_room(&log.cluster, log.primary, Allowance::UNLIMITED);
         }
         let socket = log.send_to(log.other, &[["SET", "{t}key", &"x".repeat(4 << 20)]]);
-        log.cluster.with_sessions(log.other, |process| _ = process.port.shed_clients(Shedding::Any));
+        log.cluster.with_sessions(log.other, |process| _ = process.port.shed_clients(Shedding::Any, 0));
         let reply = log.cluster.replies(socket, 1).remove(0);
         assert!(if is_executed { reply == Reply::OK } else { is_overloaded(&reply) }, "{reply:?}");
         assert_eq!(log.cluster.ask(log.other, "EXISTS {t}key"), Reply::Integer(is_executed.into()));
@@ -439,7 +439,7 @@ fn a_long_write_whose_copy_was_shed_gets_its_reply_or_is_refused() {
 fn at_its_limit_a_primary_refuses_the_waiting_writes_of_other_nodes_except_for_short_ones() {
     let mut log = FullLog::new();
     let socket = log.send_to(log.other, &[["SET", "{t}long", &"x".repeat(5000)], ["SET", "{t}short", "x"]]);
-    log.cluster.with_sessions(log.primary, |process| _ = process.port.shed_clients(Shedding::Any));
+    log.cluster.with_sessions(log.primary, |process| _ = process.port.shed_clients(Shedding::Any, 0));
     let replies = log.cluster.replies(socket, 2);
     assert!(is_overloaded(&replies[0]) && replies[1] == Reply::OK, "{replies:?}");
 }
@@ -475,7 +475,7 @@ fn a_primary_drops_the_replies_of_a_client_only_if_it_fetches_none_of_them() {
                 cluster.run_for(500);
                 drop(reads.then(|| cluster.read_bytes(socket)));
             }
-            cluster.with_sessions(1, |process| _ = process.port.shed_clients(Shedding::Stalled));
+            cluster.with_sessions(1, |process| _ = process.port.shed_clients(Shedding::Stalled, 0));
             assert_eq!(cluster.nodes.node(1).unwrap().memory().buffered_reply_bytes() > 3_000_000, are_kept);
         }
     }
@@ -518,7 +518,7 @@ fn a_client_that_waits_for_the_node_is_not_shed_as_stalled() {
     let mget = format!("MGET {}", vec![format!("{{{key}}}{}", "x".repeat(50)); 1000].join(" "));
     let sockets = [0; 60].map(|host| cluster.send_lines(host, &mget));
     cluster.run_for(1500);
-    cluster.with_sessions(0, |process| assert!(!process.port.shed_clients(Shedding::Stalled)));
+    cluster.with_sessions(0, |process| assert!(!process.port.shed_clients(Shedding::Stalled, 0)));
     set_room(&cluster, 1, Allowance::UNLIMITED);
     assert!(sockets.iter().all(|socket| !cluster.replies(*socket, 1)[0].is_error()));
 }

@@ -55,16 +55,11 @@ impl PeersApi<'_> {
         self.node.shared.outboxes.outbox(peer).set_return_stream(true);
     }
 
-    /// Reports that this member has paused reading a peer's data stream. Call it again while the pause lasts. Neither
-    /// member takes the confirmations that this delays for silence (rule W2, acknowledged writes).
-    pub fn stream_held_up(self, peer: &MemberName, clock: Clock, effects: &mut Effects) {
-        let outboxes = &self.node.shared.outboxes;
-        let outbox = outboxes.outbox(peer);
+    /// Reports that this member has paused reading a peer's data stream. Call it again while the pause lasts, so that
+    /// unread confirmations don't count as silence (rule W2, acknowledged writes).
+    pub fn stream_paused(self, peer: &MemberName, clock: Clock) {
         if !mutant!("unread_confirmations_count_as_silence") {
-            outbox.record_backlog(clock.now);
-        }
-        if outbox.take_due_notice(clock.now) && !mutant!("throttled_replica_counts_as_silent") {
-            outboxes.send(peer, Message::Confirms(Confirms::HELD_UP), effects);
+            self.node.shared.outboxes.outbox(peer).record_progress(clock.now);
         }
     }
 
@@ -172,11 +167,11 @@ impl PeersApi<'_> {
                     cx.schedule_send(from, digests.partition);
                 }
             }
-            Message::Confirms(confirms) if confirms == Confirms::HELD_UP => {
-                self.node.shared.outboxes.outbox(from).record_backlog(cx.now());
-            }
             Message::Confirms(confirms) => {
                 let member = self.member_id(from, generation)?;
+                if confirms == Confirms::AT_LIMIT {
+                    self.node.shared.outboxes.limit_notices.receive(member, cx.now());
+                }
                 let on_log_capacity =
                     |partition, cx: &mut CallContext<'_>| self.node.requests.on_log_capacity(partition, cx);
                 let rest = receiving::receive_confirms(from, member, &confirms, on_log_capacity, cx);

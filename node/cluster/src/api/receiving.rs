@@ -164,6 +164,9 @@ pub(crate) fn receive_confirms(
 ) -> Option<Confirms> {
     let partitions = &cx.shared.partitions;
     let outbox = cx.shared.outboxes.outbox(from);
+    if !mutant!("backlog_counts_as_silence") {
+        outbox.record_progress(cx.now());
+    }
     let has_chunks_under_way = outbox.pace(|pace| pace.has_chunks_under_way());
     // A confirmation has about ten bytes, and rarely releases more replies than that.
     let mut due = Vec::with_capacity(confirms.0.len().min(MAX_EXPECTED_REPLIES));

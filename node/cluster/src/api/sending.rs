@@ -80,9 +80,6 @@ fn take_for(shared: &Shared, peer: &MemberName, path: Path, max_bytes: usize, cl
     }
     let frame = if bytes >= max_bytes { Frame::Full } else { Frame::HasSpace };
     outbox.frame_taken(frame);
-    if frame == Frame::Full && outbox.send_queue().len() > 0 && !mutant!("backlog_counts_as_silence") {
-        outbox.record_backlog(clock.now);
-    }
     let floor = &shared.outboxes.floor;
     if let Some((partition, chunk_bytes)) = outbox.next_building(frame, floor, clock.now) {
         let limit = FrameLimit { bytes: max_bytes, chunk: Some(chunk_bytes.min(max_bytes)) };

@@ -34,6 +34,8 @@ const CLAIMS_UP_TO: u64 = 950;
 /// Writes leave this much, as far as the headroom allows. The kernel charges the program's code to the container that
 /// has loaded it, and a node whose code doesn't fit does little else than load it again.
 const LEFT_FOR_CODE: u64 = 20 << 20;
+/// At this share of the highest rate, the buffers of a peer's stream drain in half a second.
+const BACKLOG_RATE: f64 = 1.0 / 16.0;
 /// New work may take this fraction of the headroom, unless that exhausts the room.
 const LEAST_ROOM: u64 = 8;
 /// The budget is cut again when the process has grown by this fraction of the headroom.
@@ -233,6 +235,13 @@ impl Headroom {
         (self.left_for_writes(resident) as f64 / range.max(1) as f64).min(1.0)
     }
 
+    /// As [`Self::read_rate`], for a peer's stream. It keeps moving where writes wait, because its backlog is followed
+    /// by the removals and confirmations that free memory.
+    pub fn stream_rate(&self, resident: u64) -> f64 {
+        let least = if resident < self.ceiling().at(CLAIMS_UP_TO) { BACKLOG_RATE } else { 0.0 };
+        self.read_rate(resident).max(least)
+    }
+
     /// Returns by how many bytes writes may still grow the process, which they do if their evictions free no whole
     /// pages. Only the commands and replies in transit may take it further.
     fn left_for_writes(&self, resident: u64) -> u64 {
@@ -281,7 +290,8 @@ impl Headroom {
             new_work,
             begun_work,
             ceiling: for_claims as usize,
-            stops_writes: self.left_for_writes(resident) == 0,
+            is_at_limit: self.left_for_writes(resident) == 0,
+            pauses_writes: false,
         }
     }
 
@@ -548,10 +558,14 @@ mod tests {
         let at = |in_transit, resident| {
             let mut headroom = Headroom::new(LIMIT, MAX);
             headroom.observe_traffic(Claimed::default(), in_transit, 0, Millis(0));
-            ((100.0 * headroom.read_rate(resident)) as u8, headroom.allowance(resident).stops_writes)
+            ((100.0 * headroom.read_rate(resident)) as u8, headroom.allowance(resident).is_at_limit)
         };
         assert_eq!([920, 935, 940].map(|resident| at(0, resident)), [(100, false), (25, false), (0, true)]);
         assert_eq!([975, 985].map(|resident| at(100, resident)), [(50, false), (0, true)]);
+        assert_eq!(
+            [920, 940, 985].map(|resident| Headroom::new(LIMIT, MAX).stream_rate(resident)),
+            [1.0, BACKLOG_RATE, 0.0]
+        );
     }
 
     #[test]
@@ -575,7 +589,7 @@ mod tests {
     fn writes_never_wait_in_a_process_that_the_kernel_would_not_kill() {
         let mut headroom = Headroom::new(LIMIT, MAX);
         headroom.follow_container(None, 2000, MAX, Millis(0));
-        assert!(headroom.read_rate(2000) >= 1.0 && !headroom.allowance(2000).stops_writes);
+        assert!(headroom.read_rate(2000) >= 1.0 && !headroom.allowance(2000).is_at_limit);
     }
 
     #[test]
@@ -612,7 +626,7 @@ mod tests {
         let mut accounted = 700 << 20;
         let began: u64 = accounted;
         while accounted > began / 2 {
-            if !headroom.allowance(resident).stops_writes {
+            if !headroom.allowance(resident).is_at_limit {
                 // Half of the written bytes reuse freed memory.
                 resident += 1 << 19;
                 accounted += 1 << 20;

@@ -428,12 +428,6 @@ impl Partitions {
         (self.room.is_exhausted() || cost == Cost::Large && is_filled()) && !mutant!("costly_command_runs_without_room")
     }
 
-    /// Whether even small writes must wait until eviction and defragmentation have freed pages (rule M7, room).
-    #[inline]
-    pub(crate) fn stops_writes(&self) -> bool {
-        self.room.stops_writes() && !mutant!("writes_go_on_at_the_limit")
-    }
-
     #[inline]
     pub(crate) fn claim(&self, bytes: usize) -> Option<Claim> {
         self.room.claim(mutant!("copies_are_not_claimed", bytes, 0))

@@ -4,6 +4,7 @@
 //! wait in the peer's [`Outbox`]. Changes don't: the send queue only marks the partitions that have changes, and the
 //! message is built on demand. So the partition's log is the only buffer, and batching costs nothing.
 
+pub(crate) mod limit_notices;
 pub(crate) mod outbox;
 pub mod pacing;
 pub(crate) mod relays;
@@ -26,7 +27,7 @@ use mizuya_store::{
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use self::{outbox::Outbox, pacing::Floor, relays::Relays};
+use self::{limit_notices::LimitNotices, outbox::Outbox, pacing::Floor, relays::Relays};
 use crate::{
     budget::headroom::Shedding,
     effects::Effects,
@@ -35,6 +36,7 @@ use crate::{
         forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
         message::{Forwarded, Message, Path, Relayed},
         origin::{Origin, WHOLE_REPLY},
+        replication::Confirms,
     },
     replica::{PartitionCopy, ReadyReply, errors::overloaded},
 };
@@ -50,6 +52,7 @@ pub(crate) struct Outboxes {
     pub(crate) floor: Mutex<Floor>,
     /// No other lock is taken while this one is held.
     pub(crate) relays: Mutex<Relays>,
+    pub(crate) limit_notices: LimitNotices,
     /// Whether any outbox may have a relayed path. Without one, senders need no lock to find that out.
     uses_relays: AtomicBool,
 }
@@ -61,6 +64,7 @@ impl Outboxes {
             by_peer: RwLock::default(),
             floor: Mutex::new(Floor::new(min_transfer_rate)),
             relays: Mutex::default(),
+            limit_notices: LimitNotices::default(),
             uses_relays: AtomicBool::new(false),
         }
     }
@@ -267,6 +271,13 @@ impl Outboxes {
             if outbox.drop_buffered_replies(shedding, most, &instead) {
                 effects.wake_peer(name);
             }
+        }
+    }
+
+    /// Call this in each tick while this member is at its memory limit.
+    pub(crate) fn announce_limit(&self, clock: Clock, effects: &mut Effects) {
+        if self.limit_notices.take_due(clock.now) {
+            self.names().iter().for_each(|name| self.send(name, Message::Confirms(Confirms::AT_LIMIT), effects));
         }
     }
 

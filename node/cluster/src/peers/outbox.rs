@@ -22,7 +22,7 @@ use crate::{
         forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
         message::{Forwarded, Lane, Message, Path, Relayed, UserData},
     },
-    replica::{CONFIRM_TIMEOUT, send_queue::SendQueue},
+    replica::send_queue::SendQueue,
 };
 
 /// Maximum number of queued messages. Changes don't count, because they wait in the partitions' logs.
@@ -83,10 +83,8 @@ struct Inner {
     readers: BTreeMap<u64, Reader>,
     /// Changes go first into the next frame, because the last frame was full.
     changes_first: bool,
-    /// When a stream to or from the peer was last known to move, but with a backlog (rule W2, acknowledged writes).
-    backlog_at: Millis,
-    /// When to tell the peer again that this member holds its stream up.
-    notice_due: Millis,
+    /// When the peer has last confirmed anything, or may have done so unread (rule W2, acknowledged writes).
+    progress_at: Millis,
     /// Partitions whose entries the peer still needs.
     building: BTreeSet<Partition>,
     pace: Pace,
@@ -374,22 +372,12 @@ impl Outbox {
         inner.changes_first = frame == Frame::Full && !inner.changes_first;
     }
 
-    pub(crate) fn record_backlog(&self, now: Millis) {
-        self.inner.lock().backlog_at = now;
+    pub(crate) fn record_progress(&self, now: Millis) {
+        self.inner.lock().progress_at = now;
     }
 
-    pub(crate) fn backlog_at(&self) -> Millis {
-        self.inner.lock().backlog_at
-    }
-
-    /// Whether the peer should be told now that this member holds its stream up.
-    pub(crate) fn take_due_notice(&self, now: Millis) -> bool {
-        let due = &mut self.inner.lock().notice_due;
-        let is_due = now >= *due;
-        if is_due {
-            *due = now + CONFIRM_TIMEOUT;
-        }
-        is_due
+    pub(crate) fn progress_at(&self) -> Millis {
+        self.inner.lock().progress_at
     }
 
     /// Records that the peer needs a full-sync chunk of this partition.

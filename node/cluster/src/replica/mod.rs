@@ -91,6 +91,8 @@ pub(crate) const PAUSE_TOLERATED: Duration = Duration::from_secs(5);
 pub const MAX_WAIT_FOR_NEW_COPY: Duration = Duration::from_secs(1);
 /// A replica that has not confirmed within this time is probed for its position.
 pub const CONFIRM_TIMEOUT: Duration = Duration::from_millis(200);
+/// No backlog excuses a replica's silence for longer than this (rule W2, acknowledged writes).
+const LONGEST_BACKLOG: Duration = Duration::from_mins(1);
 /// How long, at most, a primary that hands over waits for its last writes to be confirmed (rule T2, commits). Writes
 /// that are unconfirmed then fail, so the wait takes all of [`MAX_QUEUE_WAIT`] that the commit doesn't need.
 pub const FREEZE: Duration = MAX_QUEUE_WAIT.saturating_sub(Duration::from_millis(500));

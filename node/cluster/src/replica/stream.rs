@@ -13,7 +13,8 @@ use mizuya_store::{
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, CONFIRM_TIMEOUT, MAX_LOG_BYTES, PartitionCopy, RANGE_BYTES, ReadyReply, Role,
+    CHUNK_TIMEOUT, COMPARE_EVERY, CONFIRM_TIMEOUT, LONGEST_BACKLOG, MAX_LOG_BYTES, PartitionCopy, RANGE_BYTES,
+    ReadyReply, Role,
     copy_progress::{CopyProgress, SyncPosition},
     copy_state::{Build, BuildStep, ChunkState, CopyState},
     log::{RECORD_OVERHEAD, Span},
@@ -277,13 +278,15 @@ impl PartitionCopy {
         self.check_invariants();
     }
 
-    /// Probes replicas that are late to confirm, and detects those whose state has changed. `listens_since` returns since
-    /// when a member's silence is its own fault, or `None` while this member is cut off.
+    /// Probes replicas that are late to confirm, and detects those whose state has changed. `quorum_reachable_since` is
+    /// when this member began to hear a quorum: a member that is cut off itself must not report its replicas as silent.
+    /// `progress_at` returns when a member has last confirmed any partition: the others may be in a backlog.
     pub fn tick(
         &mut self,
         now: Millis,
         replica_timeout: Duration,
-        listens_since: impl Fn(&MemberName) -> Option<Millis>,
+        quorum_reachable_since: Option<Millis>,
+        progress_at: impl Fn(&MemberName) -> Millis,
     ) -> CopyReports {
         let last = self.last;
         let mut reports = CopyReports::default();
@@ -307,10 +310,12 @@ impl PartitionCopy {
             if !waits || has_rested {
                 copy.flow.heard_at = now;
             }
-            let is_overdue = |since: Millis| now >= since + replica_timeout;
-            if is_overdue(copy.flow.heard_at) && listens_since(&copy.name).is_some_and(is_overdue)
-                || mutant!("isolated_primary_gives_up_its_copies") && listens_since(&copy.name).is_none()
-            {
+            let is_silent = |since: Millis| {
+                let since = copy.flow.heard_at.max(since);
+                now >= since + replica_timeout
+                    && (now >= progress_at(&copy.name) + replica_timeout || now >= since + LONGEST_BACKLOG)
+            };
+            if quorum_reachable_since.map_or(mutant!("isolated_primary_gives_up_its_copies"), is_silent) {
                 copy.demote(Demotion::Silent);
             }
             let deserves_mark = !copy.state.in_sync() && copy.has_reached_target();

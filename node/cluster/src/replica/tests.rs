@@ -124,8 +124,9 @@ fn a_replica_that_is_close_behind_delays_writes_and_gets_its_mark_when_it_has_al
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);
     let origin = Origin::Client(RequestId { connection: 1, request: 0, part: 0 });
-    let is_reported =
-        |primary: &mut PartitionCopy| !primary.tick(CLOCK.now, Duration::from_hours(1), |_| None).in_sync.is_empty();
+    let is_reported = |primary: &mut PartitionCopy| {
+        !primary.tick(CLOCK.now, Duration::from_hours(1), None, no_progress).in_sync.is_empty()
+    };
     // Each round has a write that the replica's confirmation doesn't cover.
     let write_waits = (0..20).any(|key| {
         receive(&mut copy, &messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now), CLOCK.now);
@@ -211,7 +212,7 @@ fn follow(primary: &mut PartitionCopy, copy: &mut PartitionCopy, mut live: Vec<O
     change_role(copy, B, &assignment, 2);
     for round in 0..10_000 {
         let now = Millis(CLOCK.now.0 + round * 300);
-        let claims = primary.tick(now, Duration::from_hours(1), |_| None);
+        let claims = primary.tick(now, Duration::from_hours(1), None, no_progress);
         // A replica is in sync when it has the acknowledged changes. The last change may still be in flight.
         if live.is_empty() && !claims.in_sync.is_empty() && claims.wake.is_empty() {
             return;
@@ -251,7 +252,7 @@ fn a_change_is_sent_again_only_if_the_replica_lacks_it() {
         let mut sent_bytes = 0;
         for round in 0..8 {
             let now = CLOCK.now + CONFIRM_TIMEOUT * (100 + round);
-            primary.tick(now, Duration::from_hours(1), |_| None);
+            primary.tick(now, Duration::from_hours(1), None, no_progress);
             let messages = messages_for(&mut primary, B, None, now);
             sent_bytes += messages.iter().map(Message::weight).sum::<usize>();
             in_flight.extend(messages.into_iter().filter(|_| round > 0 || !is_lost));
@@ -308,7 +309,7 @@ fn replicas_drop_a_change_that_all_have_without_waiting_for_the_next() {
                 primary.on_confirm(member, &confirm, CLOCK.now, &mut Vec::new());
             }
         }
-        primary.tick(CLOCK.now, Duration::from_hours(1), |_| None);
+        primary.tick(CLOCK.now, Duration::from_hours(1), None, no_progress);
     }
     assert_eq!((second.last(), second.log.len(), third.log.len()), (primary.last(), 0, 0));
 }
@@ -385,11 +386,11 @@ fn a_copy_is_not_in_sync_while_a_repeated_first_chunk_may_empty_it() {
     // Like an eviction, this change is acknowledged to no client.
     commit(&mut primary, [remove(0)]);
     let now = CLOCK.now + 2 * CHUNK_TIMEOUT;
-    primary.tick(now, Duration::from_hours(1), |_| None);
+    primary.tick(now, Duration::from_hours(1), None, no_progress);
     receive(&mut copy, &messages_for(&mut primary, B, Some(1), now), now);
     assert!(late.needs_from.is_none() && said(&mut copy).needs_from.is_some());
     primary.on_confirm(B, &late, now, &mut Vec::new());
-    assert!(primary.tick(now, Duration::from_hours(1), |_| None).in_sync.is_empty());
+    assert!(primary.tick(now, Duration::from_hours(1), None, no_progress).in_sync.is_empty());
 }
 
 #[test]
@@ -406,7 +407,7 @@ fn a_late_confirmation_from_its_build_does_not_demote_a_complete_copy() {
     change_role(&mut primary, A, &assignment, 3);
 
     primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
-    assert!(primary.tick(CLOCK.now, Duration::from_hours(1), |_| None).lost.is_empty());
+    assert!(primary.tick(CLOCK.now, Duration::from_hours(1), None, no_progress).lost.is_empty());
 }
 
 #[test]
@@ -475,7 +476,8 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     }
     assert_eq!(late.version, primary.last());
     primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
-    let claims = |primary: &mut PartitionCopy| primary.tick(CLOCK.now, Duration::from_secs(1), |_| None).in_sync;
+    let claims =
+        |primary: &mut PartitionCopy| primary.tick(CLOCK.now, Duration::from_secs(1), None, no_progress).in_sync;
     assert!(claims(&mut primary).is_empty());
     // The same confirmation from the new replica is accepted.
     append.previous = Version::default();
@@ -506,7 +508,7 @@ fn a_silent_copy_stays_eligible_even_if_it_was_never_heard() {
         }
         commit(&mut primary, vec![put(1, b"x")]);
         let timeout = Duration::from_millis(800);
-        let claims = primary.tick(CLOCK.now + timeout, timeout, |_| Some(Millis(0)));
+        let claims = primary.tick(CLOCK.now + timeout, timeout, Some(Millis(0)), no_progress);
         assert_eq!(claims.lost.iter().map(|(_, lost)| *lost).collect::<Vec<_>>(), [Demotion::Silent]);
     }
 }
@@ -518,9 +520,11 @@ fn a_primary_that_is_cut_off_blames_no_replica_for_the_silence() {
     messages_for(&mut primary, B, None, CLOCK.now);
     let timeout = Duration::from_millis(800);
     let reconnected = CLOCK.now + 10 * timeout;
-    assert!(primary.tick(reconnected, timeout, |_| None).lost.is_empty());
-    assert!(primary.tick(reconnected, timeout, |_| Some(reconnected)).lost.is_empty());
-    assert_eq!(primary.tick(reconnected + timeout, timeout, |_| Some(reconnected)).lost.len(), 1);
+    assert!(primary.tick(reconnected, timeout, None, no_progress).lost.is_empty());
+    assert!(primary.tick(reconnected, timeout, Some(reconnected), no_progress).lost.is_empty());
+    let almost = reconnected + LONGEST_BACKLOG - timeout;
+    assert!(primary.tick(almost, timeout, Some(reconnected), |_| almost).lost.is_empty());
+    assert_eq!(primary.tick(almost + timeout, timeout, Some(reconnected), |_| almost + timeout).lost.len(), 1);
 }
 
 #[test]
@@ -882,7 +886,7 @@ fn a_copy_is_reported_in_sync_only_when_it_has_every_entry() {
         for confirm in confirms_of(&mut copy, A) {
             primary.on_confirm(B, &confirm, CLOCK.now, &mut Vec::new());
         }
-        !primary.tick(CLOCK.now, Duration::from_hours(1), |_| None).in_sync.is_empty()
+        !primary.tick(CLOCK.now, Duration::from_hours(1), None, no_progress).in_sync.is_empty()
     });
     assert!(is_reported);
     assert_eq!(copy.store.len(), 50);
@@ -904,9 +908,13 @@ fn a_build_does_not_restart_at_a_change_that_is_undone() {
 
     primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
     let later = CLOCK.now + CONFIRM_TIMEOUT;
-    primary.tick(later, Duration::from_hours(1), |_| None);
+    primary.tick(later, Duration::from_hours(1), None, no_progress);
     messages_for(&mut primary, B, None, later);
     commit(&mut primary, [put(2, b"kept")]);
     receive(&mut copy, &messages_for(&mut primary, B, None, later), later);
     assert_eq!(copy.last(), primary.last());
+}
+
+fn no_progress(_: &MemberName) -> Millis {
+    Millis(0)
 }

@@ -256,7 +256,7 @@ fn waiter_timeout(request: &Envelope, keys: &KeySet, cx: &CallContext<'_>) -> Op
         Some(Declined::Conflict.reply())
     } else if !keys.is_empty() {
         Some(still_locked(request.partition))
-    } else if partitions.is_out_of_room(request.body.cost()) {
+    } else if partitions.is_out_of_room(request.body.cost()) || cx.stops_writes(request.partition) {
         Some(growing_too_fast())
     } else if is_pipeline_running() {
         None

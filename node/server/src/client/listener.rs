@@ -23,7 +23,8 @@ use crate::{
     login_budget::{MeteredSocket, REFUSAL_BYTES},
 };
 
-/// Pause after an accept error, such as running out of file descriptors.
+/// Pause after an accept error, such as running out of file descriptors, and after each client while the process is at
+/// its memory limit.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long after the port was closed connections may start commands.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +42,7 @@ const DENIED: &[u8] = b"-DENIED Mizuya is running in protected mode, because it 
 /// connections).
 pub async fn serve(listener: TcpListener, port: ClientPort) {
     let ClientPort { threads, context } = port;
+    let engine = &context.engine;
     let mut connections = JoinSet::new();
     // These don't count toward `max_connections`, so that they can't lock out the local clients.
     let mut denying = JoinSet::new();
@@ -54,7 +56,7 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
         tokio::select! {
             accepted = next => match accepted {
                 Ok((stream, _)) if !context.port.admits() => drop(stream),
-                Ok((stream, client)) if is_denied(context.engine.settings(), data_port(), client) => {
+                Ok((stream, client)) if is_denied(engine.settings(), data_port(), client) => {
                     let mut stream = MeteredSocket::new(stream, &context.gate.login_budget);
                     stream.charge(REFUSAL_BYTES);
                     denying.spawn(deny_remote(stream, context.clone()));
@@ -67,6 +69,10 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
                         connection::run(stream, client, context, late)
                     };
                     threads.serve(&mut connections, stream, run).await;
+                    // Connections would take memory faster than eviction frees it, and the backlog takes none.
+                    if engine.node().memory().room().is_at_limit() {
+                        sleep(ACCEPT_PAUSE).await;
+                    }
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a client's connection; trying again");

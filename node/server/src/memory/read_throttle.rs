@@ -5,8 +5,8 @@
 //! it has read, and the waits are serialized. No fixed rate would be safe, because defragmentation takes CPU time that
 //! the node may lack. So the rate falls as the process grows, until it matches that at which pages are freed.
 //!
-//! Each member's stream of changes has the same rate for itself. Otherwise a replica would have to store what primaries
-//! with more memory or CPU time can.
+//! Each member's stream of changes has a similar rate for itself. Otherwise a replica would have to store what
+//! primaries with more memory or CPU time can.
 //!
 //! The memory watcher may be late, and clients can send a gigabyte per second. So each check grants an allowance, and
 //! the throttle switches itself on when that is used up.
@@ -33,6 +33,7 @@ pub struct ReadThrottle {
     /// Bytes that may be read at full speed until the next check.
     allowance: AtomicI64,
     bytes_per_pause: AtomicUsize,
+    stream_bytes_per_pause: AtomicUsize,
     waits: AtomicU64,
 }
 
@@ -42,6 +43,7 @@ impl Default for ReadThrottle {
             unthrottled_bytes: Mutex::default(),
             allowance: AtomicI64::new(i64::MAX),
             bytes_per_pause: AtomicUsize::new(MOST_PER_PAUSE),
+            stream_bytes_per_pause: AtomicUsize::new(MOST_PER_PAUSE),
             waits: AtomicU64::new(0),
         }
     }
@@ -56,7 +58,12 @@ impl ReadThrottle {
     /// Replaces the allowance. Further bytes are read at `rate`, which is a share of the highest rate.
     pub(super) fn allow(&self, bytes: u64, rate: f64) {
         self.allowance.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
-        self.bytes_per_pause.store(LEAST_PER_PAUSE.max((MOST_PER_PAUSE as f64 * rate) as usize), Ordering::Relaxed);
+        self.bytes_per_pause.store(bytes_per_pause(rate), Ordering::Relaxed);
+    }
+
+    /// Sets the rate of each peer's stream, for when the allowance is used up.
+    pub(super) fn allow_streams(&self, rate: f64) {
+        self.stream_bytes_per_pause.store(bytes_per_pause(rate), Ordering::Relaxed);
     }
 
     /// Deducts a read from the allowance.
@@ -73,16 +80,26 @@ impl ReadThrottle {
 
     /// Waits for the pauses that reading `bytes` incurs, or until the throttle is off. A cancelled wait is not charged.
     pub(crate) async fn wait(&self, bytes: usize) {
-        self.wait_alone(&mut *self.unthrottled_bytes.lock().await, bytes, || {}).await;
+        self.pause(&self.bytes_per_pause, &mut *self.unthrottled_bytes.lock().await, bytes, || {}).await;
     }
 
-    /// As [`ReadThrottle::wait`], for a reader that doesn't queue with the others, and keeps its own remainder. Calls
-    /// `on_pause` every few milliseconds.
-    pub(crate) async fn wait_alone(&self, unthrottled_bytes: &mut usize, bytes: usize, mut on_pause: impl FnMut()) {
+    /// As [`ReadThrottle::wait`], for a peer's stream, which keeps its own remainder. Calls `on_pause`
+    /// every few milliseconds.
+    pub(crate) async fn wait_alone(&self, unthrottled_bytes: &mut usize, bytes: usize, on_pause: impl FnMut()) {
+        self.pause(&self.stream_bytes_per_pause, unthrottled_bytes, bytes, on_pause).await;
+    }
+
+    async fn pause(
+        &self,
+        per_pause: &AtomicUsize,
+        unthrottled_bytes: &mut usize,
+        bytes: usize,
+        mut on_pause: impl FnMut(),
+    ) {
         let total = *unthrottled_bytes + bytes;
         let mut rest = total;
         while self.is_on()
-            && let Some(after_pause) = rest.checked_sub(self.bytes_per_pause.load(Ordering::Relaxed))
+            && let Some(after_pause) = rest.checked_sub(per_pause.load(Ordering::Relaxed))
         {
             on_pause();
             sleep(PAUSE).await;
@@ -91,6 +108,10 @@ impl ReadThrottle {
         self.waits.fetch_add(u64::from(rest < total), Ordering::Relaxed);
         *unthrottled_bytes = rest % MOST_PER_PAUSE;
     }
+}
+
+fn bytes_per_pause(rate: f64) -> usize {
+    LEAST_PER_PAUSE.max((MOST_PER_PAUSE as f64 * rate) as usize)
 }
 
 #[cfg(test)]

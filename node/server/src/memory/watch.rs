@@ -147,7 +147,8 @@ impl Watch {
         self.adjust_budget(resident, now);
         let for_long_reads = || self.clients.are_long_reads_stuck(now).then_some(Shedding::Stalled);
         let shedding = self.headroom.shedding(charged, now).or_else(for_long_reads);
-        if shedding.is_some_and(|it| self.port.shed_clients(it)) && self.logs.readers.allows(now, LOG_EVERY) {
+        let has_shed = shedding.is_some_and(|it| self.port.shed_clients(it, self.socket_bytes as usize));
+        if has_shed && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(
                 "the process is near its memory limit: disconnecting clients with many unread replies or unfinished \
                  commands"
@@ -192,11 +193,11 @@ impl Watch {
         let is_near_limit = self.headroom.is_near_limit(resident);
         let allowance = self.headroom.allowance(resident);
         let ceiling = allowance.ceiling.saturating_sub(in_kernel as usize);
-        let stops_writes =
-            self.headroom.pauses_writes(resident, self.defrag.is_running(), now) || allowance.stops_writes;
-        self.engine.node().memory().room().set(Allowance { ceiling, stops_writes, ..allowance });
+        let pauses_writes = self.headroom.pauses_writes(resident, self.defrag.is_running(), now);
+        self.engine.node().memory().room().set(Allowance { ceiling, pauses_writes, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
         self.throttle.allow(self.headroom.read_allowance(resident), self.headroom.read_rate(resident));
+        self.throttle.allow_streams(self.headroom.stream_rate(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,

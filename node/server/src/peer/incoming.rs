@@ -158,10 +158,9 @@ async fn receive(
 }
 
 fn report_pause(engine: &Engine, peer: &MemberName, lag: &mut Lag) {
-    engine.call(|node, clock, _, effects| {
-        lag.record_pause(clock.now);
-        node.peers().stream_held_up(peer, clock, effects);
-    });
+    let clock = engine.clock();
+    lag.record_pause(clock.now);
+    engine.node().peers().stream_paused(peer, clock);
 }
 
 /// What the messages of a frame have added to the store.

@@ -17,7 +17,7 @@ thread_local! {
 #[derive(Default)]
 pub struct Input {
     bytes: Option<Box<BytesMut>>,
-    /// The bytes are the beginning of a command, in a buffer of exactly their size.
+    /// The bytes are in a buffer that had exactly their size.
     is_compact: bool,
     /// The most bytes that the buffer has held. It keeps their memory however few remain.
     peak: u32,
@@ -80,7 +80,11 @@ impl Input {
 
     /// Estimates the buffer's memory. Bytes that are too many to be compacted keep a whole read buffer.
     pub(super) fn held_bytes(&self) -> usize {
-        if self.len() <= *READ_BYTES.start() { self.len() } else { self.len().max(*READ_BYTES.end()) }
+        match self.len() {
+            length if self.is_compact => length.max(self.peak as usize),
+            length if length <= *READ_BYTES.start() => length,
+            length => length.max(*READ_BYTES.end()),
+        }
     }
 
     /// Returns the buffer with space for about `wanted` more bytes. A large buffer doubles.
@@ -113,11 +117,13 @@ impl Input {
         }
     }
 
-    /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one.
-    pub fn compact(&mut self) {
+    /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one, and so are
+    /// those of a whole read if memory `is_short`.
+    pub fn compact(&mut self, is_short: bool) {
+        let most = if is_short { *READ_BYTES.end() } else { *READ_BYTES.start() };
         match self.len() {
             0 => self.release_buffer(),
-            length if length <= *READ_BYTES.start() && !self.is_compact => {
+            length if length <= most && (!self.is_compact || length < self.peak as usize / 2) => {
                 let bytes = self.bytes.as_deref().map(|bytes| Box::new(BytesMut::from(&bytes[..])));
                 self.release_buffer();
                 self.bytes = bytes;

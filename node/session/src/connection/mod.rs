@@ -281,7 +281,7 @@ impl Connection {
             && let Some(reservation) = &mut self.reservation
         {
             reservation.shrink(input_bytes);
-            if input_bytes < self.session.port.memory.small_input() && !self.session.outbox.has_output() {
+            if input_bytes < self.session.port.small_input() && !self.session.outbox.has_output() {
                 self.reservation = None;
             }
         }
@@ -405,7 +405,7 @@ impl Connection {
         wait.write = self.session.outbox.has_output() && (!holds_back || self.needs_replies_to_continue());
         let polls = self.reservation.is_some() || self.session.has_unprocessed_input || is_finishing;
         if polls && !wait.is_throttled {
-            wait.shorten(POLL);
+            wait.shorten(self.session.port.memory.poll_interval(POLL));
         }
         for deadline in [delayed_until, ends, self.session.deadline()].into_iter().flatten() {
             wait.shorten(self.time_until(deadline));
@@ -449,7 +449,7 @@ impl Connection {
             && !self.session.may_wait_for_eviction(self.command_bytes())
     }
 
-    /// Keeps a connection that waits for memory from being shed as stalled.
+    /// Keeps a connection that waits for memory from being shed as stalled, however late its next poll is.
     #[cold]
     fn wait_for_memory(&self, wait: &mut Wait, is_held_back: bool, socket: &impl Socket) {
         if self.session.outbox.long_reader.as_ref().is_some_and(|reader| reader.is_first()) {
@@ -457,7 +457,7 @@ impl Connection {
         }
         let has_sent_enough = || socket.unread_bytes() >= self.missing_bytes().min(SMALL_COMMAND);
         if !self.session.outbox.has_output() && is_held_back && has_sent_enough() {
-            self.session.client.record_progress(|| self.now());
+            self.session.client.await_node();
         }
     }
 
@@ -531,22 +531,24 @@ impl Connection {
         let rate = self.session.login.rate().filter(|_| wanted > 0);
         let pause = rate.map(|rate| rate.pause(self.now())).filter(|pause| !pause.is_zero());
         if wanted == 0 || pause.is_some() {
-            self.input.compact();
+            self.input.compact(self.session.port.memory.room.is_full());
             self.stop_waiting_for_memory();
             return Wait { timeout: pause, ..Wait::default() };
         }
         let input_bytes = self.command_bytes() + self.missing_bytes();
-        let small = self.session.port.memory.small_input();
+        let small = self.session.port.small_input();
         if input_bytes <= small {
             self.stop_waiting_for_memory();
             wanted = wanted.min(small);
         } else if input_bytes <= SMALL_COMMAND && self.has_arrived(socket) {
             self.stop_waiting_for_memory();
+            // The commands behind it would wait in a buffer.
+            wanted = wanted.min(small.max(self.missing_bytes()));
         } else if self.reserve(input_bytes) {
             self.input.fit(self.session.parser.missing_bytes(self.input.len()));
         } else {
-            self.input.compact();
-            return Wait { timeout: Some(MEMORY_RETRY), ..Wait::default() };
+            self.input.compact(true);
+            return Wait { timeout: Some(self.session.port.memory.poll_interval(MEMORY_RETRY)), ..Wait::default() };
         }
         Wait { read: wanted, is_throttled: may_throttle && socket.is_throttled(wanted), ..Wait::default() }
     }

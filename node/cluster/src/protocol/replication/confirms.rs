@@ -53,8 +53,8 @@ pub struct Confirm {
 pub struct Confirms(pub Bytes);
 
 impl Confirms {
-    /// No confirmation: the sender is holding up the receiver's stream, so its confirmations will be late.
-    pub const HELD_UP: Self = Self(Bytes::new());
+    /// No confirmation: the sender is at its memory limit. It wants no new writes, and its confirmations may be late.
+    pub const AT_LIMIT: Self = Self(Bytes::new());
 
     /// Decodes one confirmation after the other. An error is the last item.
     pub fn decode(&self) -> impl Iterator<Item = Result<Confirm, Malformed>> {

@@ -223,7 +223,7 @@ fn refusal(copy: &mut PartitionCopy, attempt: &Attempt, commands: &Transaction, 
     }
     let must_wait = partitions.are_replicas_behind(copy)
         || partitions.is_growing_too_fast()
-        || partitions.stops_writes()
+        || cx.stops_writes(copy.partition())
         || attempt.uncommitted_by_others() > partitions.room.share();
     (copy.write_quorum_error(cx.now()).or_else(|| copy.read_quorum_error()))
         .or_else(|| too_large(size_of_args(&commands.words()), partitions.budget()))

@@ -106,7 +106,7 @@ pub(super) fn execute(
     {
         return Execution::Locked(KeySet::default());
     }
-    if cx.shared.partitions.stops_writes() && command.needs_memory() {
+    if cx.stops_writes(partition) && command.needs_memory() {
         return Execution::Locked(KeySet::default());
     }
     let added = added_by_long_set(routed, cx);

@@ -28,7 +28,7 @@ use crate::{
 /// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
 pub(crate) fn execute_together(request: &Envelope, cx: &mut CallContext<'_>) -> Execution {
     let body = &request.body;
-    if cx.is_busy() && body.may_be_slow() || cx.shared.partitions.stops_writes() && body.access() == Access::Write {
+    if cx.is_busy() && body.may_be_slow() || cx.stops_writes(request.partition) && body.access() == Access::Write {
         return Execution::Locked(KeySet::default());
     }
     let words = body.words();
