@@ -26,7 +26,7 @@ const KEYS: usize = 2000;
 async fn an_update_and_its_rollback_keep_every_key_and_fail_no_command() -> Result<()> {
     let earlier = env::var("EARLIER_MANIFEST").context("EARLIER_MANIFEST is not set: run `make update`")?;
     let kubernetes = Kubernetes::connect().await?;
-    for spec in [json!({ "replicas": 3 }), json!({ "replicas": 3, "storage": {} })] {
+    for spec in [json!({ "replicas": 3, "auth": null }), json!({ "replicas": 3, "storage": {} })] {
         operator::uninstall(&kubernetes).await?;
         update_and_roll_back(&kubernetes, Path::new(&earlier), &spec).await.with_context(|| spec.to_string())?;
     }

@@ -1,4 +1,4 @@
-# Three nodes, two copies of each key. Clients: quickstart.default.svc:3320
+# Three nodes, two copies of each key. Clients find the address and password in the Secret quickstart-connection.
 apiVersion: cache.mizuya.dev/v1alpha1
 kind: CacheCluster
 metadata:

@@ -1,10 +1,10 @@
 //! The steps of the demo.
 
 use super::output::{Steps, print};
-use crate::load::connection::{Command, Connection, Reply};
+use crate::load::connection::{Command, Reply};
 use crate::load::{Load, Options, Retries};
 use crate::source_tree;
-use crate::testbed::cache::{CLIENT_PORT, resource};
+use crate::testbed::cache::resource;
 use crate::testbed::{Cache, Kubernetes, operator};
 use anyhow::{Context, Result, ensure};
 use kube::api::{DynamicObject, ListParams};
@@ -97,11 +97,11 @@ async fn write_keys(cache: &Cache) -> Result<()> {
     let commands: Vec<Command> = (0..KEYS).map(|key| vec!["SET".to_owned(), name(key), value(key)]).collect();
     let mut written = 0;
     let ok = Reply::SimpleString("OK".into());
-    Connection::open(service).await?.exchange(&commands, |_, reply| written += usize::from(reply == ok)).await?;
+    cache.log_in(service).await?.exchange(&commands, |_, reply| written += usize::from(reply == ok)).await?;
     ensure!(written == KEYS, "{} of {KEYS} writes failed", KEYS - written);
     print(format!("{KEYS} keys written through {service}"));
     for (pod, address) in cache.pod_names().await?.iter().zip(cache.pod_addresses().await?) {
-        let found = Connection::open(address).await?.get(&name(7)).await?;
+        let found = cache.log_in(address).await?.get(&name(7)).await?;
         ensure!(found == Some(value(7)), "{pod} returns {found:?}");
         print(format!("{pod}: GET {} → {}", name(7), value(7)));
     }
@@ -113,7 +113,8 @@ async fn scale_down(cache: &Cache) -> Result<()> {
     // sent meanwhile need a retry. On a direct connection the reply and the close arrive together, and no command may
     // fail.
     let retries = if cache.kubernetes.has_routes { Retries::Off } else { Retries::Once };
-    let options = Options { prefix: "demo:load:".to_owned(), ..cache.load_options(retries).await? };
+    let password = cache.password().await?;
+    let options = Options { prefix: "demo:load:".to_owned(), password, ..cache.load_options(retries).await? };
     let mut load = Load::start(options).await?;
     load.wait_for_writes(WRITES_BEFORE_AND_AFTER).await?;
     print("clients are running: 8 connections write, delete and expire keys, one reads");
@@ -137,7 +138,7 @@ async fn check_keys(cache: &Cache) -> Result<()> {
     for (pod, address) in cache.pod_names().await?.iter().zip(cache.pod_addresses().await?) {
         let mut correct = 0;
         let check = |key: usize, reply| correct += usize::from(reply == Reply::BulkString(value(key).into()));
-        Connection::open(address).await?.exchange(&commands, check).await?;
+        cache.log_in(address).await?.exchange(&commands, check).await?;
         print(format!("{pod}: {correct} of {KEYS} keys are correct"));
         ensure!(correct == KEYS, "{} keys are missing or wrong", KEYS - correct);
     }
@@ -159,7 +160,7 @@ fn print_next_steps(kubernetes: &Kubernetes) -> Result<()> {
     let folders = programs.iter().filter_map(|program| program.parent().filter(|folder| folder.is_absolute()));
     println!(
         "
-All steps passed. The cache keeps running, and pods reach it at {NAME}.{NAMESPACE}.svc:{CLIENT_PORT}.
+All steps passed. The cache keeps running. Pods find its address and password in the Secret {NAME}-connection.
 
 Set up your shell for kubectl and its plugin:
     export KUBECONFIG=\"{kubeconfig}\"

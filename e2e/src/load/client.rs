@@ -159,7 +159,7 @@ impl Client {
     async fn reconnect(&mut self) -> Result<()> {
         let start = Instant::now();
         loop {
-            match Connection::open(self.progress.options.address).await {
+            match self.progress.options.connect(self.progress.options.address).await {
                 Ok(connection) => {
                     self.connection = connection;
                     return Ok(());

@@ -41,6 +41,15 @@ impl Connection {
         Ok(Self { framed: Framed::new(stream, Resp2::default()) })
     }
 
+    /// As [`Connection::open`], and sends the password of the user `default`, if there is one.
+    pub async fn log_in(address: SocketAddr, password: Option<&str>) -> Result<Self> {
+        let mut connection = Self::open(address).await?;
+        if let Some(password) = password {
+            connection.execute_all(&[["AUTH", "default", password].map(str::to_owned).into()]).await?;
+        }
+        Ok(connection)
+    }
+
     /// Whether the cache has closed the connection. Only call it while no reply is expected.
     pub fn is_closed(&mut self) -> bool {
         // Asks the kernel, as a connection pool does. On a busy machine, Tokio's readiness may be a second old.

@@ -1,5 +1,7 @@
 //! The options of a load.
 
+use super::connection::Connection;
+use anyhow::Result;
 use std::net::SocketAddr;
 
 /// How a client handles a failed command.
@@ -16,6 +18,8 @@ pub enum Retries {
 pub struct Options {
     /// Where the cache accepts clients, usually its Service.
     pub address: SocketAddr,
+    /// The password of the user `default`.
+    pub password: Option<String>,
     /// Prefix of all keys.
     pub prefix: String,
     /// Number of keys.
@@ -39,6 +43,7 @@ impl Options {
     pub fn new(address: SocketAddr, retries: Retries) -> Self {
         Self {
             address,
+            password: None,
             prefix: "load:".to_owned(),
             keys: 20_000,
             writes_per_second: 2_400,
@@ -48,5 +53,9 @@ impl Options {
             groups: Vec::new(),
             seed: 1,
         }
+    }
+
+    pub(super) async fn connect(&self, address: SocketAddr) -> Result<Connection> {
+        Connection::log_in(address, self.password.as_deref()).await
     }
 }

@@ -1,7 +1,7 @@
 //! Starts a load, stops it, and verifies every key at the end.
 
 use super::client::Client;
-use super::connection::{Command, Connection, Reply};
+use super::connection::{Command, Reply};
 use super::ledger::{Key, Millis, name};
 use super::options::Options;
 use super::progress::Progress;
@@ -35,7 +35,7 @@ impl Load {
         }
         let mut connections = Vec::new();
         for _ in 0..=options.connections {
-            connections.push(Connection::open(options.address).await?);
+            connections.push(options.connect(options.address).await?);
         }
         let writers = options.connections;
         let progress = Arc::new(Progress::new(options));
@@ -118,7 +118,7 @@ impl Load {
     }
 
     async fn verify(&self, address: SocketAddr) -> Result<()> {
-        let mut connection = Connection::open(address).await?;
+        let mut connection = self.progress.options.connect(address).await?;
         let keys: Vec<Key> = self.progress.counts().ledger.keys().collect();
         for batch in keys.chunks(VERIFY_BATCH) {
             let expected = self.progress.expectations(batch);
@@ -142,7 +142,7 @@ impl Load {
                     return Err(error);
                 }
                 was_closed = answered == first;
-                connection = Connection::open(address).await?;
+                connection = self.progress.options.connect(address).await?;
             }
             if let Some(text) = refused {
                 bail!(text);
@@ -154,6 +154,6 @@ impl Load {
 
 async fn delete_keys(options: &Options) -> Result<()> {
     let deletes = (0..options.keys).map(|key| vec!["DEL".to_owned(), name(&options.prefix, Key(key))]);
-    let mut connection = Connection::open(options.address).await?;
+    let mut connection = options.connect(options.address).await?;
     connection.execute_all(&deletes.collect::<Vec<Command>>()).await
 }

@@ -41,7 +41,8 @@ fn clients_notice_no_change_of_password_and_certificate() {
 
         scenario.apply_secret("users", json!({ "default": "first" })).await?;
         scenario.apply_secret("certificate", authority.sign(&service.ip().to_string())?).await?;
-        cache.patch(&json!({ "auth": { "secretName": "users" }, "tls": { "secretName": "certificate" } })).await?;
+        let auth = json!({ "secretName": "users", "allowAnonymous": false });
+        cache.patch(&json!({ "auth": auth, "tls": { "secretName": "certificate" } })).await?;
         cache.wait_until_ready(LIMIT).await?;
 
         let python = redis_py(service, folder.path()).await?;

@@ -57,7 +57,7 @@ pub(crate) async fn run_the_production_sample(kubernetes: &Kubernetes, helm: &He
         cache.patch(&json!({ "auth": null, "tls": null })).await?;
         cache.wait_until_ready(LIMIT).await?;
         let binding = cache.secret_files("production-connection").await?;
-        ensure!(binding["uri"].starts_with(b"redis://production.") && !binding.contains_key("password"));
+        ensure!(binding["uri"].starts_with(b"redis://default:") && !binding.contains_key("ca.crt"));
         Ok(())
     })
     .await

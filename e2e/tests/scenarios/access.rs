@@ -2,10 +2,11 @@
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::load::Retries;
+use mizuya_e2e::load::connection::Connection;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::cache::secrets::certificate_in;
-use mizuya_e2e::testbed::program::run;
+use mizuya_e2e::testbed::program::{run, run_successfully};
 use mizuya_e2e::testbed::{Authority, Cache, Scenario, Wait, scenario};
 use mizuya_wire::admin::MemberState;
 use serde_json::json;
@@ -174,12 +175,52 @@ fn access_that_is_optional_can_be_turned_off_without_an_error() {
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let first_replaced = cache.pod(2);
         let uid = cache.pod_uid(&first_replaced).await?;
-        cache.patch(&json!({ "auth": null, "tls": null })).await?;
+        cache.patch(&json!({ "tls": null })).await?;
         cache.wait_for_replacement(&first_replaced, &uid, READY_LIMIT).await?;
         let binding = cache.secret_files("opened-connection").await?;
-        ensure!(binding["uri"].starts_with(b"redis://opened."), "the new pod rejects what the Secret says");
+        ensure!(binding["uri"].starts_with(b"redis://"), "the new pod rejects what the Secret says");
         cache.wait_until_ready(LIMIT).await?;
         load.finish(&cache).await?.require_no_errors()
+    });
+}
+
+#[test]
+fn access_needs_a_password_unless_the_settings_are_those_of_an_older_cache() {
+    scenario("default-password", LIMIT, async |scenario| {
+        let cache = scenario.cache("plain");
+        let spec = json!({ "replicas": 1, "auth": null });
+        cache.apply(&spec).await?;
+        let needs_password = async || {
+            cache.wait_until_ready(READY_LIMIT).await?;
+            let reply = Connection::open(cache.pod_addresses().await?[0]).await?.call(&["DBSIZE"]).await;
+            let doctor = run_successfully(scenario.plugin("doctor")?, "").await?;
+            let is_refused = format!("{reply:?}").contains("NOAUTH");
+            ensure!(doctor.contains("NoPassword") != is_refused, "{reply:?}, but {doctor}");
+            anyhow::Ok(is_refused)
+        };
+        let lose_settings = async || {
+            let pods = cache.pod_uids().await?;
+            scenario.kubectl(&["delete", "configmap", "plain-settings"]).await?;
+            scenario.kubectl(&["wait", "--for=create", "configmap/plain-settings", "--timeout=1m"]).await?;
+            cache.wait_until_ready(READY_LIMIT).await?;
+            ensure!(cache.pod_uids().await? == pods, "the pod was replaced");
+            Ok(())
+        };
+        ensure!(needs_password().await?);
+        lose_settings().await?;
+        ensure!(needs_password().await?);
+        cache.log_in(cache.pod_addresses().await?[0]).await?.call(&["DBSIZE"]).await?;
+
+        let uid = cache.pod_uid("plain-0").await?;
+        scenario.kubectl(&["delete", "cc", "plain", "--cascade=orphan"]).await?;
+        scenario.kubectl(&["annotate", "configmap", "plain-settings", "cache.mizuya.dev/default-password-"]).await?;
+        cache.apply(&spec).await?;
+        cache.wait_for_replacement("plain-0", &uid, READY_LIMIT).await?;
+        cache.wait_for_recovery(1, READY_LIMIT).await?;
+        ensure!(!needs_password().await?);
+        lose_settings().await?;
+        ensure!(!needs_password().await? && cache.password().await?.is_none());
+        Ok(())
     });
 }
 

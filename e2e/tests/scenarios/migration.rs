@@ -100,7 +100,7 @@ fn migrate_checks_and_moves_a_redis_behind_a_service() {
 
         let write = async || redis.execute_all(&[args(["SET", "page:1", "new"])]).await;
         migrate(scenario, &["sessions", "--from", "service/valkey"], write, 1000).await?;
-        let mut cache = Connection::open(sessions.service_address().await?).await?;
+        let mut cache = sessions.log_in(sessions.service_address().await?).await?;
         ensure!(cache.get("page:1").await?.as_deref() == Some("new"));
         let write = async || cache.execute_all(&[args(["SET", "page:2", "newer"])]).await;
         migrate(scenario, &["sessions", "--to", "service/valkey:6379", "--replace"], write, 1000).await?;

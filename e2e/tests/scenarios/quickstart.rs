@@ -49,7 +49,9 @@ fn quickstart_of_a_single_node_needs_only_its_mode() {
 }
 
 async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
-    let mut connection = Connection::open(cache.service_address().await?).await?;
+    let refusal = Connection::open(cache.service_address().await?).await?.call(&["DBSIZE"]).await;
+    ensure!(format!("{refusal:?}").contains("NOAUTH"), "without a password: {refusal:?}");
+    let mut connection = cache.log_in(cache.service_address().await?).await?;
     // Each key gets one miss and three hits, so all pods have the same hit ratio, but different hit counts.
     for number in 0..30 {
         let key = format!("key-{number}");
@@ -61,7 +63,7 @@ async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
     }
     for address in cache.pod_addresses().await? {
         let look = async || {
-            let info = Connection::open(address).await?.call(&["INFO", "stats"]).await?;
+            let info = cache.log_in(address).await?.call(&["INFO", "stats"]).await?;
             Ok(format!("{info:?}").contains("keyspace_hits:90").then_some(()))
         };
         Wait::new("the hits of all pods in INFO", READY_LIMIT).by_polling(look).await?;

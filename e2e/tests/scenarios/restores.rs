@@ -211,7 +211,8 @@ impl Backup {
     }
 
     fn replace_secrets(&mut self, secrets: &[Secret]) {
-        self.first.retain(|object| object["kind"] != "Secret");
+        let is_replaced = |name: &Value| secrets.iter().any(|secret| *name == json!(secret.metadata.name));
+        self.first.retain(|object| object["kind"] != "Secret" || !is_replaced(&object["metadata"]["name"]));
         self.first.splice(0..0, secrets.iter().map(|secret| json!(secret)));
     }
 

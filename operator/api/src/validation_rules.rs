@@ -295,8 +295,8 @@ pub const RULES: &[Rule] = &[
         "self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || \
          !has(self.origins) && (has(self.auth) && !self.auth.allowAnonymous || \
          has(self.tls) && self.tls.requireClientCertificate && self.tls.mode == 'required')",
-        "service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, \
-         so they need sourceRanges",
+        "service.type would open the cache to everybody: set auth or service.sourceRanges; auth: {} is enough. Origins \
+         have no passwords, so they need sourceRanges",
     ),
     spec_rule(
         ".service.sourceRanges",

@@ -91,7 +91,10 @@ impl Cache {
         }
     }
 
-    fn new(kubernetes: &Kubernetes, object: CacheCluster) -> Self {
+    fn new(kubernetes: &Kubernetes, mut object: CacheCluster) -> Self {
+        if object.status.as_ref().is_some_and(|status| status.internal.has_default_password) {
+            object.spec.auth.get_or_insert_default();
+        }
         Self { kubernetes: kubernetes.clone(), id: Identity::of(&object), object, login: LoginFlags::default() }
     }
 

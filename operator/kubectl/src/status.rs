@@ -333,7 +333,7 @@ error: ImagePullBackOff (shop-0)
   not found
   fix: correct spec.image or spec.imagePullSecrets: kubectl -n web edit cc/shop
 
-Address  shop.web.svc:3320 (no password, no TLS)
+Address  shop.web.svc:3320 (password required, no TLS)
 Data     2000 keys, memory 32Mi of 320Mi (10%)
 Hits     90% in the last five minutes
 Sizing   3 nodes are right

@@ -109,8 +109,13 @@ impl Cache {
         self.kubernetes.kubectl_with_input(&arguments, &manifest).await.map(drop)
     }
 
-    /// The YAML that [`Cache::apply`] applies.
+    /// The YAML that [`Cache::apply`] applies. Most tests connect without a password, so a spec that doesn't mention
+    /// `auth` allows that. With `"auth": null`, the cache gets its default.
     pub fn manifest(&self, spec: &Value) -> String {
+        let mut spec = spec.clone();
+        if let Some(fields) = spec.as_object_mut() {
+            fields.entry("auth").or_insert_with(|| json!({ "allowAnonymous": true }));
+        }
         let object = json!({
             "apiVersion": "cache.mizuya.dev/v1alpha1",
             "kind": "CacheCluster",
@@ -118,6 +123,17 @@ impl Cache {
             "spec": spec,
         });
         format!("{object:#}\n")
+    }
+
+    /// Returns the password in the connection Secret, if it has one.
+    pub async fn password(&self) -> Result<Option<String>> {
+        let mut files = self.secret_files(&format!("{}-connection", self.name)).await?;
+        Ok(files.remove("password").map(String::from_utf8).transpose()?)
+    }
+
+    /// Connects to the Service or a pod, and logs in with [`Cache::password`].
+    pub async fn log_in(&self, address: SocketAddr) -> Result<Connection> {
+        Connection::log_in(address, self.password().await?.as_deref()).await
     }
 
     /// Changes the given fields of the spec and keeps all others.

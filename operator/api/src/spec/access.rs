@@ -17,7 +17,8 @@ pub struct Auth {
     /// the user `default`, in the Secret NAME-password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,
-    /// Accepts clients without a password, as the user `default`. Use it while you roll out passwords.
+    /// Accepts clients without a password, as the user `default`. Use it for clients that can't send one, or
+    /// while you roll out passwords.
     pub allow_anonymous: bool,
     /// Redis ACL rules by user name. `~app:* +@read +set` allows reads and `SET` on keys with the prefix `app:`.
     /// Pub/sub needs a channel rule, such as `&app:*`. If unset, every user has all permissions; otherwise users

@@ -175,9 +175,9 @@ pub struct CacheClusterSpec {
     /// pipeline runs in the order in which it was sent, which is several times slower. A change takes effect without a
     /// restart.
     pub isolation: Isolation,
-    /// Passwords and ACLs of the client port. `{}` generates a password. If unset, anyone who can connect has all
-    /// permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take
-    /// effect within a minute, without a restart.
+    /// Passwords and ACLs of the client port. By default, the operator generates a password, which clients find in the
+    /// Secret NAME-connection. Naming another Secret causes a rolling restart; other changes take effect within a
+    /// minute, without a restart. A cache that an earlier release has created has no password until this is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
     /// TLS for clients. `{}` issues a certificate. If unset, clients connect in plaintext. Adding or removing it, or

@@ -41,6 +41,9 @@ pub struct InternalStatus {
     /// Whether a cancelled scale-down has left a member cordoned or leaving. The next reconcile then takes it back.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cancels_removal: bool,
+    /// Whether the cache has a generated password if `spec.auth` is unset. Older caches have none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_password: bool,
     /// The autoscaler's state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizing: Option<SizingState>,

@@ -338,10 +338,13 @@ mod tests {
     #[tokio::test]
     async fn what_cannot_be_the_name_of_a_secret_is_reported_and_not_asked_for() {
         for name in ["", "other/users", "users?x"] {
-            let setup = Setup::new(&json!({ "tls": { "secretName": name } }), StatusCode::NOT_FOUND);
+            let setup = Setup::new(&json!({ "auth": { "secretName": name } }), StatusCode::NOT_FOUND);
             let (_, plan) = setup.reconciler.decide(&setup.cluster).await.unwrap().unwrap();
             let problem = plan.invalid_spec.unwrap();
-            assert!(problem.starts_with(&format!("tls.secretName: '{name}' is not the name of a Secret")), "{problem}");
+            assert!(
+                problem.starts_with(&format!("auth.secretName: '{name}' is not the name of a Secret")),
+                "{problem}"
+            );
             assert_eq!(setup.requests_with("users"), 0);
         }
     }

@@ -40,7 +40,7 @@ use super::{
     watches::{PAGE, WatchCaches},
 };
 use crate::{
-    crd::{CacheCluster, OperatorFacts},
+    crd::{Auth, CacheCluster, OperatorFacts},
     logic::{
         kept_fields,
         names::{Child, Identity, ROTATED_AT_ANNOTATION, UID_RANGE_ANNOTATION},
@@ -48,6 +48,7 @@ use crate::{
             Credentials, Diagnosis, Incarnation, KubernetesState, NodeReplies, Observed, PodState,
             client_secrets::ClientSecrets,
             credentials::{LoadSecrets, NamedSecret, is_secret_name},
+            default_password,
             diagnosis::{self, Subject, Warning},
             exited_processes,
             node_sizes::{self, Size},
@@ -175,6 +176,7 @@ impl Observer {
         let now = Timestamp::now();
         let random = rand::random();
         let Some(mut objects) = self.objects(cluster, source).await? else { return Ok(None) };
+        let is_defaulted = objects.cluster.spec.auth.is_none() && self.apply_default_password(&mut objects).await?;
         for child in [Child::Password, Child::ClientAuthority, Child::ClientCertificate] {
             self.read_client_secret(child, &mut objects).await?;
         }
@@ -186,11 +188,13 @@ impl Observer {
             self.read_missing_children(&mut objects).await?;
             self.read_client_secret(Child::Connection, &mut objects).await?;
         }
-        let Objects { cluster, client_secrets: own, .. } = &objects;
+        let Objects { cluster, children, client_secrets: own, .. } = &objects;
+        let has_default_password = is_defaulted || default_password::applies(cluster, children);
         let mut due_secrets =
             ClientSecrets { cluster, own, users: users.as_ref(), tls: tls.as_ref() }.due(now.as_second());
         due_secrets.retain(|child, _| *child != Child::Connection || credentials.problem.is_none());
-        let kubernetes = KubernetesState { due_secrets, ..Box::pin(self.kubernetes_state(objects)).await? };
+        let kubernetes =
+            KubernetesState { due_secrets, has_default_password, ..Box::pin(self.kubernetes_state(objects)).await? };
         let replies = self.poll(&kubernetes, &kubernetes.nodes_to_poll(random)).await;
         let mut nodes = NodeReplies::new(kubernetes.id(), replies);
         nodes.extend(self.poll(&kubernetes, &kubernetes.more_nodes_to_poll(&nodes, &credentials)).await);
@@ -298,6 +302,21 @@ impl Observer {
         let since = found.ok().flatten().as_ref().and_then(diagnosis::lost_since);
         self.lost_nodes.insert(ANY_CLUSTER, node.to_owned(), since);
         since
+    }
+
+    /// Fills in the missing `spec.auth`, unless the cache is open by default. Returns whether it has.
+    async fn apply_default_password(&self, objects: &mut Objects) -> Result<bool> {
+        // The watch may not have seen the settings yet that a backup has restored.
+        if let Entry::Vacant(missing) = objects.children.entry(Child::Settings)
+            && let Some(found) = self.read_uncached(&Identity::of(&objects.cluster), Child::Settings).await?
+        {
+            missing.insert(found);
+        }
+        let applies = default_password::applies(&objects.cluster, &objects.children);
+        if applies {
+            objects.cluster.spec.auth = Some(Auth::default());
+        }
+        Ok(applies)
     }
 
     /// Returns the Secrets of `auth` and `tls`: those that the spec names, or else the generated ones.

@@ -65,6 +65,8 @@ pub const STREAM_ANNOTATION: &str = "cache.mizuya.dev/stream";
 /// Annotation of the `ConfigMap`: the ID of the cluster whose keys are on the volumes. A restore drops the status, but
 /// keeps this.
 pub const CLUSTER_ID_ANNOTATION: &str = "cache.mizuya.dev/cluster-id";
+/// On the settings of a cache that has a generated password unless `spec.auth` says otherwise.
+pub const DEFAULT_PASSWORD_ANNOTATION: &str = "cache.mizuya.dev/default-password";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.
 pub const CONTAINER: &str = "node";
 /// Container name and `app.kubernetes.io/component` of the invalidation pod.

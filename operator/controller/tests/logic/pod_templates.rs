@@ -47,6 +47,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         environments: Environments::new(cluster.spec.environment.into(), None),
         hash_seed: 1,
         stored_cluster_id: None,
+        has_default_password: false,
         memory_limit: None,
         volume_size: Quantity("1Gi".to_owned()),
         assigns_groups: false,

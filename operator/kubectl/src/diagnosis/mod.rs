@@ -7,6 +7,7 @@
 //! | [`counters`] | the nodes' statistics | refused values, error replies, evictions, memory pressure |
 //! | [`compression`] | the ratios of rules | compression that doesn't pay |
 //! | [`tls`] | the names in the clients' certificate | a certificate for the wrong name |
+//! | [`passwords`] | the spec | a cache that needs no password |
 //! | [`keys`] | `ACTIVITY` | the causes of misses, useless prefixes, hot and big keys, slow commands |
 //!
 //! Only the findings of [`keys`] contain key names.
@@ -16,6 +17,7 @@ mod conditions;
 mod counters;
 pub(crate) mod finding;
 pub(crate) mod keys;
+mod passwords;
 mod pods;
 mod tls;
 
@@ -31,6 +33,7 @@ pub(crate) fn diagnose(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Findin
     of_operator.retain(|new| findings.iter().all(|known| known.code != new.code));
     findings.extend(of_operator);
     findings.extend(compression::findings(now));
+    findings.extend(passwords::finding(now));
     findings.extend(tls::findings(now));
     findings.extend(counters::findings(now, earlier));
     finding::prioritize(findings)

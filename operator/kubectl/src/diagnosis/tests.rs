@@ -40,6 +40,16 @@ fn a_healthy_cache_has_no_findings() {
 }
 
 #[test]
+fn a_cache_without_a_password_is_noted_unless_clients_need_certificates() {
+    for auth in [json!(null), json!({ "allowAnonymous": true })] {
+        let mut changes = json!({ "/cache/spec/auth": auth });
+        assert_one(&diagnose(&snapshot(&changes), None), ["Note NoPassword", "auth.allowAnonymous"]);
+        changes["/cache/spec/tls"] = json!({ "secretName": "own", "requireClientCertificate": true });
+        assert_eq!(diagnose(&snapshot(&changes), None), []);
+    }
+}
+
+#[test]
 fn an_injected_proxy_is_named_until_the_spec_has_egress_rules() {
     let mut changes = json!({ "/pod/spec/initContainers": [{ "name": "istio-proxy" }] });
     assert_one(&diagnose(&snapshot(&changes), None), ["istio-proxy", "spec.network.egress.rules"]);

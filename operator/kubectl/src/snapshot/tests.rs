@@ -11,7 +11,7 @@ impl Snapshot {
         let healthy = json!({
             "cache": {
                 "metadata": { "name": "shop", "namespace": "web", "generation": 1 },
-                "spec": {},
+                "spec": { "auth": {} },
                 "status": { "observedGeneration": 1, "ready": "3/3", "endpoint": "shop.web.svc:3320", "conditions": [] },
             },
             "pod": {

@@ -24,7 +24,7 @@ use crate::{
     crd::{self, CacheClusterSpec, LogLevel, TlsMode},
     logic::{
         autoscale, drift,
-        names::{CLUSTER_ID_ANNOTATION, Child},
+        names::{CLUSTER_ID_ANNOTATION, Child, DEFAULT_PASSWORD_ANNOTATION},
     },
 };
 
@@ -53,6 +53,9 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     let mut metadata = desired.id.metadata(Child::Settings);
     if let Some(id) = desired.stored_cluster_id {
         metadata.annotations.get_or_insert_default().insert(CLUSTER_ID_ANNOTATION.to_owned(), id.to_owned());
+    }
+    if desired.has_default_password {
+        metadata.annotations.get_or_insert_default().insert(DEFAULT_PASSWORD_ANNOTATION.to_owned(), true.to_string());
     }
     Ok(ConfigMap { metadata, data: Some(files), ..ConfigMap::default() })
 }

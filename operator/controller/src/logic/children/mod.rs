@@ -61,6 +61,8 @@ pub struct DesiredState<'a> {
     pub hash_seed: u64,
     /// The cluster whose keys are on the volumes.
     pub stored_cluster_id: Option<&'a str>,
+    /// Removing `spec.auth` leaves the cache with a generated password, instead of none.
+    pub has_default_password: bool,
     /// A reduced memory limit that running nodes must get under before their pods are resized (rule O12).
     pub memory_limit: Option<u64>,
     /// Size of each volume, if the spec asks for volumes.

@@ -36,6 +36,8 @@ const ZONE_FILE: &str = "zone";
 pub const ZONE_FILE_VARIABLE: &str = "MIZUYA_ZONE_FILE";
 /// Name of the volume claim for snapshots.
 pub const DATA_VOLUME: &str = "data";
+/// Name of the volume with the passwords.
+pub const USERS_VOLUME: &str = "users";
 /// Startup probe budget. A node answers probes while it loads its snapshot.
 const START_SECONDS: i32 = 60;
 
@@ -202,7 +204,7 @@ fn volumes(desired: &DesiredState<'_>) -> Vec<Value> {
 /// Lists the Secrets of the spec's fields as (volume name, mount path, Secret name).
 fn user_secrets(desired: &DesiredState<'_>) -> impl Iterator<Item = (&'static str, &'static str, String)> + use<> {
     let spec = &desired.cluster.spec;
-    let users = spec.auth.as_ref().map(|auth| ("users", config_map::USERS_FOLDER, desired.id.users_secret(auth)));
+    let users = spec.auth.as_ref().map(|auth| (USERS_VOLUME, config_map::USERS_FOLDER, desired.id.users_secret(auth)));
     let tls = spec.tls.as_ref().map(|tls| ("tls", config_map::TLS_FOLDER, desired.id.tls_secret(tls)));
     let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.clone());
     let storage = storage.map(|secret| ("storage-key", config_map::DATA_KEY.0, secret));

@@ -97,6 +97,8 @@ pub struct KubernetesState {
     pub revisions: BTreeMap<String, Revision>,
     /// The platform gives the pods their `fsGroup` (rule O38, user IDs). Only read for a spec with `storage`.
     pub assigns_groups: bool,
+    /// A missing `spec.auth` means a [generated password](super::default_password), and is filled in already.
+    pub has_default_password: bool,
 }
 
 impl KubernetesState {

@@ -396,6 +396,7 @@ impl Plan {
             environments: environment::environments(observed),
             hash_seed: observed.hash_seed(),
             stored_cluster_id: kubernetes.stored_cluster_id(),
+            has_default_password: kubernetes.has_default_password,
             memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
             volume_size: kubernetes.volume_size(),
             assigns_groups: kubernetes.assigns_groups,

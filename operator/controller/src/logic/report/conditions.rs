@@ -9,7 +9,7 @@
 //! | `Degraded` | `status.problems` is not empty |
 //! | `Resilient` | the cluster survives the loss of a node |
 //! | `ZoneResilient` | the cluster survives the loss of a zone; only if copies are placed by zone |
-//! | `CredentialsInSync` | every node uses the newest passwords and certificates; only with `auth` or `tls` |
+//! | `CredentialsInSync` | every node uses the newest passwords and certificates; only if it has any |
 //! | `InvalidationReady` | changes in the database are read and invalidate keys; only with `postgres` |
 //! | `LoadsReady` | nodes load missing rows, and the change stream keeps them up to date; only with `postgres.loads` |
 //!

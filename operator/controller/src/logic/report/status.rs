@@ -91,6 +91,7 @@ fn internal(reconciled: &Reconciled<'_>, cluster_id: Option<&str>) -> InternalSt
         restarting_pod: plan.restarting.map(|ordinal| observed.id().pod(ordinal)),
         scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),
         cancels_removal: plan.cancels_removal,
+        has_default_password: observed.kubernetes.has_default_password,
         sizing: sizing::sizing(reconciled),
     }
 }

@@ -238,6 +238,7 @@ impl World {
             volume_claims: self.kubernetes.claims.values().cloned().collect(),
             revisions: self.kubernetes.revisions.clone(),
             assigns_groups: false,
+            has_default_password: false,
             foreign_claim: None,
         };
         let to_read = kubernetes.revisions_to_read();
