@@ -124,11 +124,11 @@ spec:
             description: 'A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of each key.'
             properties:
               auth:
-                description: Passwords and ACLs of the client port. `{}` generates a password. If unset, anyone who can connect has all permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
+                description: Passwords and ACLs of the client port. By default, the operator generates a password, which clients find in the Secret NAME-connection. Naming another Secret causes a rolling restart; other changes take effect within a minute, without a restart. A cache that an earlier release has created has no password until this is set.
                 properties:
                   allowAnonymous:
                     default: false
-                    description: 'Accepts clients without a password, as the user `default`. Use it while you roll out passwords. Default: `false`.'
+                    description: 'Accepts clients without a password, as the user `default`. Use it for clients that can''t send one, or while you roll out passwords. Default: `false`.'
                     type: boolean
                   permissions:
                     additionalProperties:
@@ -1639,14 +1639,14 @@ spec:
                         description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
                         type: boolean
                       maxAge:
-                        description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
+                        description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. With `0s`, cached rows are served until their `ttl` ends, even while the stream is down. The default is `30s`, or `0s` without such a quorum or if a rule for loaded keys has `serveStale`.'
                         maxLength: 32
                         type: string
                         x-kubernetes-validations:
                         - message: must be a duration such as 500ms, 5s, 1h30m or 14d
                           rule: self != '' && self.matches('^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$')
-                        - message: loads.maxAge must be a duration of at least 1s
-                          rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1s'')'
+                        - message: loads.maxAge must be a duration of at least 1s, or 0s for no limit
+                          rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1s'') || self == ''0s'''
                       maxConnections:
                         default: 12
                         description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
@@ -2242,7 +2242,7 @@ spec:
               message: 'service.trafficDistribution has no effect with placement.perNode, which already routes each client to its own Kubernetes node: leave it out'
               rule: '!self.placement.perNode || !has(self.service.trafficDistribution)'
             - fieldPath: .service.type
-              message: 'service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, so they need sourceRanges'
+              message: 'service.type would open the cache to everybody: set auth or service.sourceRanges; auth: {} is enough. Origins have no passwords, so they need sourceRanges'
               rule: self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || !has(self.origins) && (has(self.auth) && !self.auth.allowAnonymous || has(self.tls) && self.tls.requireClientCertificate && self.tls.mode == 'required')
             - fieldPath: .service.sourceRanges
               message: 'only the NetworkPolicy enforces service.sourceRanges of a NodePort: set network.policy to true'
@@ -2279,7 +2279,7 @@ spec:
               rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || has(self.auth) && !self.auth.allowAnonymous'
             - fieldPath: .postgres.loads.maxAge
               message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
-              rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
+              rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.postgres.loads.maxAge == ''0s'' || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
             - fieldPath: .storage
               message: 'mode disabled stores nothing: leave storage out, or set mode to ha'
               rule: self.mode != 'disabled' || !has(self.storage)
@@ -2435,6 +2435,9 @@ spec:
                     - progressedAt
                     - since
                     type: object
+                  hasDefaultPassword:
+                    description: Whether the cache has a generated password if `spec.auth` is unset. Older caches have none.
+                    type: boolean
                   lastReadyCapacity:
                     description: Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this capacity is never blocked for lack of memory.
                     format: int64

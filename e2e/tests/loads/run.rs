@@ -33,7 +33,7 @@ pub(crate) async fn check(scenario: &Scenario, options: &Options) -> Result<()> 
     let cache = create(scenario, &primary).await?;
     let replica = primary.start_synchronous_replica().await?;
     count_queries(&cache, &primary).await?;
-    let max_age = options.max_age.map(|age| format!("{}s", age.as_secs()));
+    let max_age = format!("{}s", options.max_age.unwrap_or_default().as_secs());
     cache.patch(&json!({ "postgres": { "loads": { "maxAge": max_age } } })).await?;
     wait_for_recovery(&cache).await?;
 

@@ -532,7 +532,8 @@ pub const RULES: &[Rule] = &[
     // A cluster has at most five voters, so 3 is always a majority. `auto` resolves to 1 for two members.
     spec_rule(
         ".postgres.loads.maxAge",
-        "!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.replicas == 0 || \
+        "!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || \
+         self.postgres.loads.maxAge == '0s' || self.replicas == 0 || \
          (type(self.replication.memberCountQuorum) == int ? \
          self.replication.memberCountQuorum >= 3 || \
          2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : \
@@ -542,8 +543,8 @@ pub const RULES: &[Rule] = &[
     ),
     duration_rule!(
         "spec.postgres.loads.maxAge",
-        [" >= duration('1s')"],
-        "loads.maxAge must be a duration of at least 1s"
+        [" >= duration('1s') || self == '0s'"],
+        "loads.maxAge must be a duration of at least 1s, or 0s for no limit"
     ),
     rule(
         "spec.postgres.loads",

@@ -20,8 +20,9 @@ pub struct Loads {
     #[serde(default = "default_connections")]
     pub max_connections: i32,
     /// Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While
-    /// the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If
-    /// unset, cached rows are served until their `ttl` ends, even while the stream is down.
+    /// the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum.
+    /// With `0s`, cached rows are served until their `ttl` ends, even while the stream is down. The default is `30s`,
+    /// or `0s` without such a quorum or if a rule for loaded keys has `serveStale`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age: Option<Duration>,
     /// Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed

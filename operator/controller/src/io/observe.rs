@@ -202,7 +202,8 @@ impl Observer {
         let node_sizes = self.node_sizes(&kubernetes).await?;
         let diagnosis = Diagnosis { node_sizes, ..self.diagnosis(&kubernetes, now, source).await };
         let operator = self.operator.clone();
-        Ok(Some(Observed { kubernetes, nodes, exited, diagnosis, credentials, operator, now, random }))
+        let observed = Observed { kubernetes, nodes, exited, diagnosis, credentials, operator, now, random };
+        Ok(Some(observed.with_effective_max_age()))
     }
 
     /// Finds unreachable members whose process has certainly exited. Pods are read after the nodes have reported the

@@ -63,6 +63,7 @@ fn no_version_of_the_pod_template_ever_changes() {
     let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/logic");
     let files = || fs::read_dir(tests.join("../../../../manifests/samples")).unwrap().map(|it| it.unwrap().path());
     let samples = || files().filter(|file| fs::read_to_string(file).unwrap().contains("\nkind: CacheCluster\n"));
+    let mut expected = String::new();
     for version in 1..=NEWEST_VERSION {
         let name = |sample: &Path| sample.file_stem().unwrap().to_string_lossy().into_owned();
         let templates: BTreeMap<String, Value> =
@@ -72,8 +73,10 @@ fn no_version_of_the_pod_template_ever_changes() {
         if version == NEWEST_VERSION && env::var_os(RECORD).is_some() {
             fs::write(&recorded, &rendered).unwrap();
         }
+        // A version that leaves the nodes' pods as they are has no file.
+        expected = fs::read_to_string(&recorded).unwrap_or(expected);
         assert!(
-            rendered == fs::read_to_string(&recorded).unwrap_or_default(),
+            rendered == expected,
             "version {version} of the pod template has changed, so an update of the operator would restart every pod. If \
              this version was released, the change needs the next number (`NEWEST_VERSION`). Otherwise record it: run this \
              test with {RECORD}=1"

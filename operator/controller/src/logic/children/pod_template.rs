@@ -44,8 +44,9 @@ const START_SECONDS: i32 = 60;
 /// Version of the template for new caches, and for caches that get a new image (rule O27, stable templates).
 ///
 /// Any change to a template restarts its pods, so older versions must render as before. Give a change the next version
-/// number and gate it on [`DesiredState::template_version`]. `tests/logic/pod_templates/` records each version.
-pub const NEWEST_VERSION: u32 = 1;
+/// number and gate it on [`DesiredState::template_version`]. `tests/logic/pod_templates/` records each version
+/// that changes the nodes' pods. Version 2 changes only the invalidation pod.
+pub const NEWEST_VERSION: u32 = 2;
 
 /// Renders the pod template. Any change to it causes a rolling restart.
 pub fn render(desired: &DesiredState<'_>) -> Result<PodTemplateSpec, RenderError> {

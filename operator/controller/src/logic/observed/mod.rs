@@ -4,6 +4,7 @@
 
 pub mod client_secrets;
 pub mod credentials;
+mod default_max_age;
 pub mod default_password;
 pub mod diagnosis;
 pub mod exited_processes;

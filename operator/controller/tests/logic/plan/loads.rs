@@ -99,9 +99,39 @@ fn nodes_get_the_secret_of_the_reader_and_may_connect_to_its_server() {
     assert_eq!(stream.loads[0].streamed().keys, [loads.rows[0].key.template().clone()]);
 }
 
+fn serve_stale(spec: &mut CacheClusterSpec, prefix: &str) {
+    spec.rules = serde_json::from_value(json!([{ "prefix": prefix, "serveStale": "1m" }])).unwrap();
+}
+
+#[test]
+fn rows_are_at_most_30_seconds_old_where_that_is_allowed_and_nothing_else_is_asked_for() {
+    let max_age = |world: &World| {
+        let file = world.kubernetes.children[&Child::Settings]["data"]["settings.yaml"].as_str().unwrap();
+        Settings::load(file).unwrap().settings.loads.unwrap().max_age.as_secs()
+    };
+    let after = |change: fn(&mut CacheClusterSpec)| {
+        let mut world = running(&json!({}));
+        world.edit(change);
+        world.run(120);
+        max_age(&world)
+    };
+    assert_eq!([json!({}), json!({ "maxAge": "0s" })].map(|loads| max_age(&running(&loads))), [30, 0]);
+    assert_eq!([after(|it| serve_stale(it, "page:")), after(|it| serve_stale(it, "us*"))], [30, 0]);
+    assert_eq!([after(|it| it.replicas = 4), after(|it| it.replicas = 2)], [30, 0]);
+
+    let mut older = running(&json!({}));
+    let set = older.kubernetes.children.get_mut(&Child::StatefulSet).unwrap();
+    set["metadata"]["annotations"]["cache.mizuya.dev/template-version"] = "1".into();
+    older.run(60);
+    assert_eq!(max_age(&older), 0);
+    older.edit(|spec| spec.image = Some("node:2".to_owned()));
+    older.run(120);
+    assert_eq!(max_age(&older), 30);
+}
+
 #[test]
 fn other_rows_and_limits_restart_no_node_and_max_age_replaces_the_invalidation_pod() {
-    let before = running(&json!({}));
+    let before = running(&json!({ "maxAge": "0s" }));
     let rows = json!([{ "key": "order:{id}", "table": "public.orders", "columns": ["id"], "ttl": "1m" }]);
     let after = running(&json!({ "maxAge": "1s", "maxConnections": 30, "rows": rows }));
     let template = |world: &World, child| world.kubernetes.children[&child]["spec"]["template"].clone();
@@ -139,7 +169,8 @@ fn the_condition_of_loads_names_the_cause_and_what_follows() {
         let observed = with_deployment(world, json!({ "readyReplicas": ready_readers }));
         condition(&report(&observed, &plan(&observed), &ApplyOutcome::default()).status, "LoadsReady")
     };
-    assert!(loads_ready(&running(&json!({})), 0).message.contains("may be stale until their TTL ends"));
+    let unbounded = running(&json!({ "maxAge": "0s" }));
+    assert!(loads_ready(&unbounded, 0).message.contains("may be stale until their TTL ends"));
     let mut world = running(&json!({ "maxAge": "1s" }));
     assert!(loads_ready(&world, 0).message.contains("all reads of loaded keys go to the database"));
     // These nodes report no loads, like those of an earlier image.

@@ -265,6 +265,7 @@ impl World {
             now,
             random,
         }
+        .with_effective_max_age()
     }
 
     fn ask(&self, kubernetes: &KubernetesState, ordinals: BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
