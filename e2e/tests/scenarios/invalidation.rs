@@ -173,17 +173,21 @@ async fn end_reader(cache: &Cache, client: &Client) -> Result<Option<i32>> {
 /// Writes values that persist. A value written just after an invalidation would expire on its own.
 async fn write(connection: &mut Connection, keys: &[&str]) -> Result<()> {
     for key in keys {
-        let begun = Instant::now();
-        loop {
-            connection.call(&["SET", key, "old"]).await?;
-            if connection.call(&["TTL", key]).await? == Reply::Integer(-1) {
-                break;
-            }
-            ensure!(begun.elapsed() < STEP_LIMIT, "{key} would not stay");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        write_lasting(connection, &["SET", key, "old"]).await?;
     }
     Ok(())
+}
+
+async fn write_lasting(connection: &mut Connection, set: &[&str]) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        connection.call(set).await?;
+        if connection.call(&["TTL", set[1]]).await? == Reply::Integer(-1) {
+            return Ok(());
+        }
+        ensure!(begun.elapsed() < STEP_LIMIT, "{} would not stay", set[1]);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 async fn read(connection: &mut Connection, key: &str) -> Result<Option<Vec<u8>>> {
@@ -205,8 +209,8 @@ async fn wait_until_gone(connection: &mut Connection, key: &str) -> Result<()> {
 
 async fn ends_the_keys_of_a_changed_row(connection: &mut Connection, client: &Client) -> Result<()> {
     write(connection, &["product:1", "popular:1", "list:1:a", "list:1:b", "list:10:a", "product:2"]).await?;
-    connection.call(&["SET", "page", "old", "TAGS", "order:7", "order:1"]).await?;
-    connection.call(&["SET", "other page", "old", "TAGS", "order:10"]).await?;
+    write_lasting(connection, &["SET", "page", "old", "TAGS", "order:7", "order:1"]).await?;
+    write_lasting(connection, &["SET", "other page", "old", "TAGS", "order:10"]).await?;
     client.batch_execute("BEGIN; UPDATE \"order\" SET price = 2 WHERE id = 2; ROLLBACK").await?;
     client.batch_execute("UPDATE \"order\" SET price = 2 WHERE id = 1").await?;
     for key in ["product:1", "popular:1", "list:1:a", "list:1:b", "page"] {

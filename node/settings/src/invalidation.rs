@@ -10,6 +10,8 @@ pub const FORMAT_VERSION: u32 = 4;
 pub const MAX_PREFIX: usize = 1 << 10;
 /// The implicit tag of every tagged key, which allows invalidating all of them.
 pub const EVERY_TAG: &[u8] = b"";
+/// Default `fillWindow` of invalidated keys and tags (rule R2, writes after deletions).
+pub const FILL_WINDOW: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The contents of the file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

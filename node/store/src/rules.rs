@@ -27,6 +27,7 @@ pub static NONE: Rules = Rules {
     maps: Vec::new(),
     longest_stale: Duration::ZERO,
     longest_window: Duration::ZERO,
+    tag_window: Duration::ZERO,
     max_concurrent_fills: 0,
     hide_keys: false,
     pin_keys: false,
@@ -43,6 +44,8 @@ pub struct Rules {
     /// The longest `serve_stale` and `fill_window` of all rules.
     longest_stale: Duration,
     longest_window: Duration,
+    /// The fill window after the invalidation of a tag, for keys whose rule has none.
+    tag_window: Duration,
     /// Limit for all databases together. 0: unlimited.
     max_concurrent_fills: u32,
     /// Some rule makes reads of stored keys miss.
@@ -146,6 +149,11 @@ impl Rules {
     #[must_use]
     pub fn with_loads(self, loads: LoadedKeys) -> Self {
         Self { loads, ..self }
+    }
+
+    #[must_use]
+    pub fn with_tag_window(self, tag_window: Duration) -> Self {
+        Self { tag_window, ..self }
     }
 
     /// Exempts the keys of the HTTP cache from shadow mode, drills, stale values and the limit on concurrent fills.
@@ -317,6 +325,11 @@ impl Rules {
     /// Returns the fill window: the time after a key's deletion in which written values are short-lived.
     pub fn fill_window(&self, map: &[u8], key: &[u8]) -> Duration {
         self.find(map, key).1.map_or_default(|rule| rule.fill_window)
+    }
+
+    /// Returns the fill window of a key after the invalidation of one of its tags.
+    pub(crate) fn tag_window(&self, map: &[u8], key: &[u8]) -> Duration {
+        Some(self.fill_window(map, key)).filter(|window| !window.is_zero()).unwrap_or(self.tag_window)
     }
 
     /// Returns the duration of a key's fill lease if the reader doesn't specify one.

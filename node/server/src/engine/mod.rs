@@ -27,7 +27,7 @@ use mizuya_cluster::{
     effects::{Effects, Restart},
 };
 use mizuya_session::Backend;
-use mizuya_settings::{Origin, Settings, memory::SHARE};
+use mizuya_settings::{Origin, Settings, invalidation::FILL_WINDOW, memory::SHARE};
 use mizuya_store::{
     clock::{Clock, Millis},
     loaded_keys::LoadedKeys,
@@ -114,7 +114,8 @@ impl Engine {
         let node = self.node();
         let loads = LoadedKeys::new(settings.loads.as_ref(), node.protection().rules().loads());
         let origin_prefixes = settings.origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect();
-        let rules = Rules::new(&settings.maps, &self.settings().dmap_name);
+        let tag_window = if settings.watched_tables.is_empty() { Duration::ZERO } else { FILL_WINDOW };
+        let rules = Rules::new(&settings.maps, &self.settings().dmap_name).with_tag_window(tag_window);
         node.protection().set_rules(rules.with_loads(loads).with_origin_prefixes(origin_prefixes));
         // The settings were checked when they were read.
         node.events().set_configured_flags(settings.clients.keyspace_flags().unwrap_or_default().0);

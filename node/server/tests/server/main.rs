@@ -33,6 +33,7 @@ mod isolation_levels;
 mod keyspace_events;
 mod large_collections;
 mod late_pods;
+mod late_tags;
 mod late_writes;
 mod memory_limit;
 mod metrics;

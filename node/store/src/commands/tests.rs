@@ -1101,6 +1101,24 @@ impl World {
 }
 
 #[test]
+fn a_write_just_after_the_invalidation_of_its_tag_is_short_lived() {
+    let mut world = World::new(1);
+    let rule = KeyRule { prefix: "slow:".to_owned(), fill_window: Duration::from_secs(20), ..KeyRule::default() };
+    let maps = [MapSettings { rules: vec![rule], ..MapSettings::default() }];
+    world.rules = Rules::new(&maps, "cc-relay").with_tag_window(Duration::from_secs(5));
+    world.play(
+        "INVALIDATETAG product:7 → +OK
+        SET page late TAGS product:7 → +OK
+        TTL page → :5
+        SET slow:page late TAGS product:7 → +OK
+        TTL slow:page → :20
+        DEL product:7 other → :0
+        SET other new TAGS product:8 → +OK
+        TTL other → :-1",
+    );
+}
+
+#[test]
 fn rules_and_invalidations_hold_in_all_databases() {
     let mut world = World::new(1);
     let seconds = Duration::from_secs;

@@ -17,7 +17,10 @@ pub(super) mod samples;
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mizuya_settings::{DEFAULT_LEASE, MAX_LEASE, invalidation::MAX_PREFIX};
+use mizuya_settings::{
+    DEFAULT_LEASE, MAX_LEASE,
+    invalidation::{FILL_WINDOW, MAX_PREFIX},
+};
 use mizuya_wire::fill::{FetchReply, Fetched, KeyState, ReaderRole};
 use smallvec::SmallVec;
 
@@ -383,9 +386,9 @@ pub(super) fn invalidatetag(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> CommandResult {
-    // A `FILL` in progress may bring any tag, so tag invalidations are kept for at least the default lease. For fills
-    // that take longer, see `entries/invalidations/retired_tags.rs`.
-    let least = if kind == INVALIDATED_TAGS { DEFAULT_LEASE } else { Duration::ZERO };
+    // A `FILL` in progress may bring any tag, so tag invalidations are kept for at least the default lease and the
+    // default window. For fills that take longer, see `entries/invalidations/retired_tags.rs`.
+    let least = if kind == INVALIDATED_TAGS { DEFAULT_LEASE.max(FILL_WINDOW) } else { Duration::ZERO };
     let name = call.arg(1);
     let lasts = call.context.rules.invalidation_retention().max(least);
     if name.len() > MAX_PREFIX {
@@ -627,7 +630,7 @@ impl<'a> CommandCall<'a, '_> {
     /// Returns the end of the fill window opened by the latest invalidation of one of these tags.
     pub(super) fn fill_window_of_tags(&self, key: &[u8], tags: &Tags) -> Option<Millis> {
         let (at, _) = self.store.invalidated.last_of_tags(tags)?;
-        let lasts = self.context.rules.fill_window(self.map, key);
+        let lasts = self.context.rules.tag_window(self.map, key);
         (!lasts.is_zero()).then_some(at + lasts)
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mizuya_settings::{
     KeyRule, MapSettings, TAG_PREFIX,
-    invalidation::{FORMAT_VERSION, KeyTemplate, LoadedTable, Settings, Table},
+    invalidation::{FILL_WINDOW, FORMAT_VERSION, KeyTemplate, LoadedTable, Settings, Table},
     loads::Rows,
 };
 use serde_json::{Value, json};
@@ -28,8 +28,6 @@ pub const FILE: &str = "invalidation.yaml";
 const FOLDER: &str = "/etc/mizuya";
 /// Folder of the Secret with the database's address.
 const DATABASE_FOLDER: &str = "/etc/mizuya-database";
-/// Default `fillWindow` of invalidated keys (rule R2, writes after deletions).
-const FILL_WINDOW: std::time::Duration = std::time::Duration::from_secs(5);
 /// PostgreSQL identifiers have at most 63 bytes, and the pod appends 13 bytes to the slot name.
 const MAX_NAME: usize = 30;
 
