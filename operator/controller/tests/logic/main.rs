@@ -5,6 +5,7 @@
 mod autoscale;
 mod client_secrets;
 mod generated;
+mod hostile_tenants;
 mod plan;
 mod pod_templates;
 mod refused;

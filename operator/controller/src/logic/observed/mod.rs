@@ -12,6 +12,7 @@ pub mod kubernetes;
 pub mod node_sizes;
 pub mod nodes;
 pub mod pod;
+mod reply_ranges;
 pub mod resize;
 pub mod secrets;
 

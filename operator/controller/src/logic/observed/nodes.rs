@@ -7,6 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use mizuya_wire::admin::{Intent as WireIntent, MemberState, MemberSummary, StatusReply};
 
+use super::reply_ranges;
 use crate::logic::names::Identity;
 
 /// Why a member leaves the cluster (rule L1, leaving and returning).
@@ -66,11 +67,14 @@ pub struct NodeReplies {
 
 impl NodeReplies {
     pub fn new(id: Identity, replies: BTreeMap<u32, NodeReply>) -> Self {
-        Self { id, replies }
+        let mut all = Self { id, replies: BTreeMap::new() };
+        all.extend(replies);
+        all
     }
 
     /// Adds the replies of further nodes.
-    pub fn extend(&mut self, more: BTreeMap<u32, NodeReply>) {
+    pub fn extend(&mut self, mut more: BTreeMap<u32, NodeReply>) {
+        more.values_mut().flatten().for_each(reply_ranges::limit);
         self.replies.extend(more);
     }
 

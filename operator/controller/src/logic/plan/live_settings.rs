@@ -24,7 +24,7 @@ pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
         member_count_quorum: replication.member_count_quorum.to_wire(),
         reads_from_nearest: replication.read_from == ReadFrom::Nearest,
     };
-    let generation = (cluster.metadata.generation.unwrap_or_default() as u64).max(current.generation + 1);
+    let generation = (cluster.metadata.generation.unwrap_or_default() as u64).max(current.generation.saturating_add(1));
     let has_changed = desired != *current && observed.kubernetes.is_clustered();
     has_changed.then_some(LiveSettings { generation, ..desired })
 }
