@@ -305,7 +305,7 @@ impl Rules {
 
     /// Returns how long invalidations are retained: until none of the invalidated values may be served stale.
     pub fn invalidation_retention(&self) -> Duration {
-        self.longest_window + self.longest_stale
+        self.longest_window.max(self.tag_window) + self.longest_stale
     }
 
     /// Whether this is exactly the prefix of a rule, of a loaded key's template or of an origin.

@@ -303,14 +303,14 @@ impl Headroom {
     }
 
     /// Returns the size above which an OOM kill threatens. Long values that were claimed may come closer to it.
-    fn at_limit(&self) -> u64 {
+    fn shed_above(&self) -> u64 {
         self.ceiling().at(if self.last_claim.is_some() { CLAIMS_UP_TO } else { DROP_ABOVE })
     }
 
     /// Returns which clients have to give up their memory: any to avoid an OOM kill, and stalled ones if waiting has
     /// not drained the room, because their memory would soon count as lasting.
     pub fn shedding(&self, resident: u64, now: Millis) -> Option<Shedding> {
-        if resident > self.at_limit() {
+        if resident > self.shed_above() {
             return Some(Shedding::Any);
         }
         (now >= self.had_room + Shedding::STALL).then_some(Shedding::Stalled)
@@ -325,7 +325,7 @@ impl Headroom {
         let has_lasted = self.lasting.record(kept.saturating_sub(self.short_lived.bytes()), now);
         // Defragmentation gets some seconds for a moderate excess. That never makes room for more entries.
         let least = kept.saturating_sub(slow - cut).max(kept.min(cut));
-        has_lasted.max(least).max(resident.saturating_sub(self.at_limit() - cut))
+        has_lasted.max(least).max(resident.saturating_sub(self.shed_above() - cut))
     }
 
     /// Call this after a round of defragmentation. If writes still wait, the process won't grow to cause the next cut,
@@ -465,7 +465,7 @@ mod tests {
             headroom.observe_traffic(Claimed { now: 0, largest: 50 }, 50, unread_replies, Millis(0));
             headroom.allowance(900).ceiling
         });
-        assert_eq!((ceilings, headroom.at_limit()), ([985, 975, 961], 985));
+        assert_eq!((ceilings, headroom.shed_above()), ([985, 975, 961], 985));
     }
 
     #[test]

@@ -222,7 +222,7 @@ impl Driver {
     fn poll_read(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<io::Result<()>> {
         let (input, _) = self.connection.buffers();
         let Poll::Ready(count) = self.socket.stream.poll_read(cx, &mut input.reserve(wanted).limit(wanted))? else {
-            input.compact(false);
+            input.compact();
             return Poll::Pending;
         };
         self.socket.unthrottled_bytes = count;

@@ -133,11 +133,11 @@ impl Peers {
         !self.ledger.lock().is_unused()
     }
 
-    /// Returns the other live members.
+    /// Returns the other live members that have clients.
     pub(super) fn members(&self) -> Vec<Member> {
         let routing = self.engine.node().routing();
-        let members = routing.topology.iter().flat_map(|topology| &topology.members);
-        members.filter(|member| member.state.is_live() && member.name != self.engine.identity().name).cloned().collect()
+        let members = routing.topology.iter().flat_map(|topology| topology.live_data_members());
+        members.filter(|member| member.name != self.engine.identity().name).cloned().collect()
     }
 
     async fn ask_all(

@@ -55,15 +55,12 @@ impl ReadThrottle {
         self.allowance.load(Ordering::Relaxed) <= 0
     }
 
-    /// Replaces the allowance. Further bytes are read at `rate`, which is a share of the highest rate.
-    pub(super) fn allow(&self, bytes: u64, rate: f64) {
+    /// Replaces the allowance. Further bytes of all clients are read at `rate`, and those of each peer's stream at
+    /// `stream_rate`. Both are shares of the highest rate.
+    pub(super) fn allow(&self, bytes: u64, rate: f64, stream_rate: f64) {
         self.allowance.store(i64::try_from(bytes).unwrap_or(i64::MAX), Ordering::Relaxed);
         self.bytes_per_pause.store(bytes_per_pause(rate), Ordering::Relaxed);
-    }
-
-    /// Sets the rate of each peer's stream, for when the allowance is used up.
-    pub(super) fn allow_streams(&self, rate: f64) {
-        self.stream_bytes_per_pause.store(bytes_per_pause(rate), Ordering::Relaxed);
+        self.stream_bytes_per_pause.store(bytes_per_pause(stream_rate), Ordering::Relaxed);
     }
 
     /// Deducts a read from the allowance.
@@ -124,12 +121,12 @@ mod tests {
     #[test]
     fn the_throttle_does_not_wait_for_a_late_check() {
         let throttle = ReadThrottle::default();
-        throttle.allow(1 << 20, 1.0);
+        throttle.allow(1 << 20, 1.0, 1.0);
         throttle.charge(512 << 10);
         assert!(!throttle.is_on());
         throttle.charge(512 << 10);
         assert!(throttle.is_on());
-        throttle.allow(1 << 20, 1.0);
+        throttle.allow(1 << 20, 1.0, 1.0);
         assert!(!throttle.is_on());
     }
 
@@ -137,7 +134,7 @@ mod tests {
     async fn a_lower_rate_pauses_after_fewer_bytes_and_a_remainder_is_carried_over() {
         for (rate, bytes) in [(1.0, MOST_PER_PAUSE), (0.25, MOST_PER_PAUSE / 4), (0.0, LEAST_PER_PAUSE)] {
             let throttle = ReadThrottle::default();
-            throttle.allow(0, rate);
+            throttle.allow(0, rate, 1.0);
             assert_eq!(throttle.wait(bytes - 1).now_or_never(), Some(()));
             assert_eq!(throttle.wait(1).now_or_never(), None);
         }
@@ -150,7 +147,7 @@ mod tests {
         let throttle = ReadThrottle::default();
         let order = std::sync::Mutex::new(Vec::new());
         timeout(LIMIT, throttle.wait(HOURS)).await.unwrap();
-        throttle.allow(0, 1.0);
+        throttle.allow(0, 1.0, 1.0);
         let waits = async |bytes: usize| {
             throttle.wait(bytes).await;
             order.lock().unwrap().push(bytes);
@@ -162,7 +159,7 @@ mod tests {
         assert_eq!(throttle.waits(), 1);
         let turn_off = async {
             tokio::task::yield_now().await;
-            throttle.allow(1, 1.0);
+            throttle.allow(1, 1.0, 1.0);
         };
         timeout(LIMIT, async { tokio::join!(waits(HOURS), waits(HOURS), turn_off) }).await.unwrap();
     }

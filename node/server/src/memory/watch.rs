@@ -196,8 +196,8 @@ impl Watch {
         let pauses_writes = self.headroom.pauses_writes(resident, self.defrag.is_running(), now);
         self.engine.node().memory().room().set(Allowance { ceiling, pauses_writes, ..allowance });
         self.engine.node().memory().set_near_limit(is_near_limit);
-        self.throttle.allow(self.headroom.read_allowance(resident), self.headroom.read_rate(resident));
-        self.throttle.allow_streams(self.headroom.stream_rate(resident));
+        let Self { headroom, throttle, .. } = &*self;
+        throttle.allow(headroom.read_allowance(resident), headroom.read_rate(resident), headroom.stream_rate(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,

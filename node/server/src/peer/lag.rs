@@ -1,5 +1,7 @@
-//! Keeps the time that changes wait in a stream which this member holds up from prolonging their TTLs (rule W9,
-//! remaining time).
+//! Corrects TTLs for the time that changes wait in a throttled stream (rule W9, remaining time).
+//!
+//! A change carries its remaining TTL, which assumes that it arrives at once. While this member reads the stream
+//! slowly, it estimates the sender's clock from the last message that didn't wait, and deducts the difference.
 
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ impl Lag {
         self.drained_at = now + DRAIN;
     }
 
-    /// Returns the least time that the sender's clock shows `now`, given a message with its time `sent`.
+    /// Estimates what the sender's clock shows `now`, for a message that it stamped with `sent`. Never too late.
     pub(super) fn sender_time(&mut self, sent: Millis, received: Millis, now: Millis) -> Millis {
         let offset = received.0.wrapping_sub(sent.0);
         let has_waited = |least: &u64| received < self.drained_at && offset.wrapping_sub(*least).cast_signed() > 0;

@@ -117,10 +117,17 @@ impl Input {
         }
     }
 
-    /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one, and so are
-    /// those of a whole read if memory `is_short`.
-    pub fn compact(&mut self, is_short: bool) {
-        let most = if is_short { *READ_BYTES.end() } else { *READ_BYTES.start() };
+    /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one.
+    pub fn compact(&mut self) {
+        self.compact_up_to(*READ_BYTES.start());
+    }
+
+    /// As [`Self::compact`], but copies as much as a whole read, because memory is short.
+    pub(super) fn compact_tightly(&mut self) {
+        self.compact_up_to(*READ_BYTES.end());
+    }
+
+    fn compact_up_to(&mut self, most: usize) {
         match self.len() {
             0 => self.release_buffer(),
             length if length <= most && (!self.is_compact || length < self.peak as usize / 2) => {

@@ -531,7 +531,11 @@ impl Connection {
         let rate = self.session.login.rate().filter(|_| wanted > 0);
         let pause = rate.map(|rate| rate.pause(self.now())).filter(|pause| !pause.is_zero());
         if wanted == 0 || pause.is_some() {
-            self.input.compact(self.session.port.memory.room.is_full());
+            if self.session.port.memory.room.is_full() {
+                self.input.compact_tightly()
+            } else {
+                self.input.compact()
+            }
             self.stop_waiting_for_memory();
             return Wait { timeout: pause, ..Wait::default() };
         }
@@ -547,7 +551,7 @@ impl Connection {
         } else if self.reserve(input_bytes) {
             self.input.fit(self.session.parser.missing_bytes(self.input.len()));
         } else {
-            self.input.compact(true);
+            self.input.compact_tightly();
             return Wait { timeout: Some(self.session.port.memory.poll_interval(MEMORY_RETRY)), ..Wait::default() };
         }
         Wait { read: wanted, is_throttled: may_throttle && socket.is_throttled(wanted), ..Wait::default() }

@@ -17,10 +17,7 @@ pub(super) mod samples;
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use mizuya_settings::{
-    DEFAULT_LEASE, MAX_LEASE,
-    invalidation::{FILL_WINDOW, MAX_PREFIX},
-};
+use mizuya_settings::{DEFAULT_LEASE, MAX_LEASE, invalidation::MAX_PREFIX};
 use mizuya_wire::fill::{FetchReply, Fetched, KeyState, ReaderRole};
 use smallvec::SmallVec;
 
@@ -386,9 +383,9 @@ pub(super) fn invalidatetag(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> CommandResult {
-    // A `FILL` in progress may bring any tag, so tag invalidations are kept for at least the default lease and the
-    // default window. For fills that take longer, see `entries/invalidations/retired_tags.rs`.
-    let least = if kind == INVALIDATED_TAGS { DEFAULT_LEASE.max(FILL_WINDOW) } else { Duration::ZERO };
+    // A `FILL` in progress may bring any tag, so tag invalidations are kept for at least the default lease. For
+    // fills that take longer, see `entries/invalidations/retired_tags.rs`.
+    let least = if kind == INVALIDATED_TAGS { DEFAULT_LEASE } else { Duration::ZERO };
     let name = call.arg(1);
     let lasts = call.context.rules.invalidation_retention().max(least);
     if name.len() > MAX_PREFIX {
