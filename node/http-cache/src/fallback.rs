@@ -90,6 +90,11 @@ impl Storage for FallbackCache {
         self.update(key, |entry| if entry.is_some() { (put_value(&value, ttl), true) } else { (Op::Nop, false) })
     }
 
+    /// No invalidation of a tag reaches this cache.
+    fn undeleted_for(&self, _: Bytes) -> StorageResult<'_, Duration> {
+        future::ok(Duration::MAX).boxed()
+    }
+
     fn expire(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()> {
         self.update(key, |entry| (entry.map_or(Op::Nop, |entry| put(entry.content, ttl)), ()))
     }

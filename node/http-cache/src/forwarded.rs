@@ -55,8 +55,7 @@ pub(crate) const LOCATIONS: [HeaderName; 2] = [header::LOCATION, header::CONTENT
 
 /// Whether the header describes the route to this proxy. `name` must be in lower case.
 pub(crate) fn is_forwarding(name: &str) -> bool {
-    ["host", "cloudfront-viewer-address", "x-envoy-internal"].contains(&name)
-        || name.starts_with("x-forwarded-")
+    ["host", "cloudfront-viewer-address", "x-envoy-internal", "x-forwarded-server"].contains(&name)
         || PUBLIC_ADDRESS.iter().chain(&CLIENT_ADDRESS).chain(&PATH_OVERRIDES).any(|known| *known == name)
 }
 

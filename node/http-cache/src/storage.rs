@@ -13,7 +13,7 @@ pub struct Unavailable;
 
 pub type StorageResult<'a, T> = BoxFuture<'a, Result<T, Unavailable>>;
 
-/// Each method has the semantics of the command that it names.
+/// A method has the semantics of the command that it names.
 pub trait Storage: Send + Sync + 'static {
     /// `GET`.
     fn get(&self, key: Bytes) -> StorageResult<'_, Option<Bytes>>;
@@ -29,6 +29,9 @@ pub trait Storage: Send + Sync + 'static {
     fn prolong(&self, key: Bytes, ttl: Duration) -> StorageResult<'_, ()>;
     /// `DEL`, which also revokes the key's fill token.
     fn delete(&self, key: Bytes) -> StorageResult<'_, ()>;
+    /// Returns a time in which this existing key has certainly been neither deleted nor invalidated. It follows from
+    /// how far the key can be prolonged: after a deletion, only to the end of its fill window (rule R2, fill windows).
+    fn undeleted_for(&self, key: Bytes) -> StorageResult<'_, Duration>;
     /// `FETCH … LEASE`.
     fn fetch(&self, key: Bytes, lease: Duration) -> StorageResult<'_, Fetched>;
     /// `FILL`, `FILLRENEW` or `FILLRELEASE`. Returns whether the lease was still valid.

@@ -54,6 +54,10 @@ impl Storage for SlowStorage {
         .boxed()
     }
 
+    fn undeleted_for(&self, key: Bytes) -> StorageResult<'_, Duration> {
+        self.entries.undeleted_for(key)
+    }
+
     fn set_if_absent(&self, key: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool> {
         self.entries.set_if_absent(key, value, ttl)
     }

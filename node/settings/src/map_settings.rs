@@ -41,6 +41,18 @@ pub struct MapSettings {
     pub rules: Vec<KeyRule>,
 }
 
+impl MapSettings {
+    /// Returns the rules of the default map, creating its entry if necessary.
+    pub fn rules_of_default<'a>(maps: &'a mut Vec<Self>, default_map: &str) -> &'a mut Vec<KeyRule> {
+        let is_default = |map: &Self| map.name.as_ref().is_none_or(|name| name == default_map);
+        let position = maps.iter().position(is_default).unwrap_or_else(|| {
+            maps.push(Self::default());
+            maps.len() - 1
+        });
+        &mut maps[position].rules
+    }
+}
+
 /// The policy for all keys with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

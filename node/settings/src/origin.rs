@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{duration, is_default};
+use crate::{KeyRule, MapSettings, invalidation::FILL_WINDOW};
 
 /// Prefix of the keys that stand for the tags of responses.
 pub const TAG_PREFIX: &str = "http-tag:";
@@ -51,6 +52,17 @@ pub struct Origin {
 }
 
 impl Origin {
+    /// Gives the keys of tags a fill window, unless they have a rule. By that window, a response that was in flight
+    /// finds out that its tag was invalidated.
+    pub fn add_tag_rule(maps: &mut Vec<MapSettings>, default_map: &str) {
+        let rules = MapSettings::rules_of_default(maps, default_map);
+        let of_all = rules.iter().find(|rule| rule.prefix.is_empty()).map_or_default(|rule| rule.fill_window);
+        if !rules.iter().any(|rule| rule.prefix == TAG_PREFIX) {
+            let fill_window = of_all.max(FILL_WINDOW);
+            rules.push(KeyRule { prefix: TAG_PREFIX.to_owned(), fill_window, ..KeyRule::default() });
+        }
+    }
+
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
     /// Short enough that the second retry of a typical SDK reaches the service.
     pub const DEFAULT_ERROR_TTL: Duration = Duration::from_secs(1);

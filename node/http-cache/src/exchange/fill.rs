@@ -48,6 +48,8 @@ struct NewEntry {
     /// `None` if the entry has no body, or the body is already stored.
     body: Option<Bytes>,
     ttl: Duration,
+    /// When the request was sent to the origin.
+    sent: Instant,
 }
 
 impl Exchange {
@@ -95,7 +97,7 @@ impl Exchange {
         if let Ok(response) = &result
             && response.status() == StatusCode::NOT_MODIFIED
         {
-            if let Some(response) = self.store_revalidated(found, lease, response.headers().clone()).await {
+            if let Some(response) = self.store_revalidated(found, lease, response.headers().clone(), sent).await {
                 return response;
             }
             // The 304 refers to another response, or the body has been evicted.
@@ -125,6 +127,7 @@ impl Exchange {
         found: &Found,
         lease: Option<&Lease>,
         not_modified: HeaderMap,
+        sent: Instant,
     ) -> Option<Response<Body>> {
         let stale = found.response.as_ref()?;
         let parts = stale.freshness.confirmed(not_modified)?;
@@ -134,7 +137,7 @@ impl Exchange {
             let _ = self.storage.expire(request_key::of_body(&self.request.key, stale.id), ttl).await;
         }
         let stored = Stored::Response(Box::new(CachedResponse { freshness, ..(**stale).clone() }));
-        self.commit(found, lease, &parts.headers, NewEntry { stored, body: None, ttl }).await;
+        self.commit(found, lease, &parts.headers, NewEntry { stored, body: None, ttl, sent }).await;
         Some(response)
     }
 
@@ -173,7 +176,7 @@ impl Exchange {
         };
         let took = sent.elapsed().as_millis() as u64;
         let cached = CachedResponse { freshness, length: body.len(), id: rand::random(), tags: Vec::new(), took };
-        let entry = NewEntry { stored: Stored::Response(Box::new(cached)), body: Some(body.clone()), ttl };
+        let entry = NewEntry { stored: Stored::Response(Box::new(cached)), body: Some(body.clone()), ttl, sent };
         let is_stored = self.commit(found, lease, &parts.headers, entry).await;
         if is_stored && let Some(replaced) = &found.response {
             self.expire_body(replaced.id).await;
@@ -194,7 +197,7 @@ impl Exchange {
 
     /// Streams an uncacheable response. With a lease, also stores a hit-for-pass marker and releases the lease.
     async fn stream_uncached(&self, found: &Found, lease: Option<&Lease>, response: Response<Body>) -> Response<Body> {
-        let entry = NewEntry { stored: Stored::NotCacheable, body: None, ttl: NOT_CACHEABLE_TTL };
+        let entry = NewEntry { stored: Stored::NotCacheable, body: None, ttl: NOT_CACHEABLE_TTL, sent: Instant::now() };
         self.commit(found, lease, &HeaderMap::new(), entry).await;
         with_status(response, "fwd=miss")
     }
@@ -296,7 +299,7 @@ impl Exchange {
         names
     }
 
-    /// Returns false if the URL was invalidated during the fill.
+    /// Returns false if the URL or a tag was invalidated during the fill.
     async fn write(
         &self,
         found: &Found,
@@ -304,10 +307,12 @@ impl Exchange {
         headers: &HeaderMap,
         entry: NewEntry,
     ) -> Result<bool, Unavailable> {
-        let NewEntry { mut stored, body, ttl } = entry;
+        let NewEntry { mut stored, body, ttl, sent } = entry;
         let key = &self.request.key;
         if let Stored::Response(cached) = &mut stored {
-            cached.tags = tags::versions(&*self.storage, &self.upstream.settings.name, headers, ttl).await?;
+            let versions = tags::versions(&*self.storage, &self.upstream.settings.name, headers, ttl, sent).await?;
+            let Some(versions) = versions else { return Ok(false) };
+            cached.tags = versions;
             if let Some(body) = body {
                 self.storage.set(request_key::of_body(key, cached.id), body, ttl).await?;
             }

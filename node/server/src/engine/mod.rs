@@ -115,7 +115,12 @@ impl Engine {
         let loads = LoadedKeys::new(settings.loads.as_ref(), node.protection().rules().loads());
         let origin_prefixes = settings.origins.iter().flat_map(|origin| Origin::key_prefixes(&origin.name)).collect();
         let tag_window = if settings.watched_tables.is_empty() { Duration::ZERO } else { FILL_WINDOW };
-        let rules = Rules::new(&settings.maps, &self.settings().dmap_name).with_tag_window(tag_window);
+        let default_map = &self.settings().dmap_name;
+        let mut maps = settings.maps.clone();
+        if !settings.origins.is_empty() {
+            Origin::add_tag_rule(&mut maps, default_map);
+        }
+        let rules = Rules::new(&maps, default_map).with_tag_window(tag_window);
         node.protection().set_rules(rules.with_loads(loads).with_origin_prefixes(origin_prefixes));
         // The settings were checked when they were read.
         node.events().set_configured_flags(settings.clients.keyspace_flags().unwrap_or_default().0);

@@ -111,6 +111,19 @@ impl Storage for ClusterStorage {
         async move { self.call(CommandId::Del, &[&key]).await.map(drop) }.boxed()
     }
 
+    fn undeleted_for(&self, key: Bytes) -> StorageResult<'_, Duration> {
+        async move {
+            let map = self.engine.settings().dmap_name.as_bytes();
+            let window = self.engine.node().protection().rules().fill_window(map, &key);
+            self.prolong(key.clone(), 2 * window).await?;
+            let Reply::Integer(left @ 0..) = self.call(CommandId::Pttl, &[&key]).await? else {
+                return Ok(Duration::ZERO);
+            };
+            Ok(window.checked_sub(Duration::from_millis(left.unsigned_abs())).unwrap_or(window))
+        }
+        .boxed()
+    }
+
     fn fetch(&self, key: Bytes, lease: Duration) -> StorageResult<'_, Fetched> {
         async move {
             if self.is_disabled() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use mizuya_settings::{Origin, RequestBodies, Settings};
+use mizuya_settings::{Origin, RequestBodies, Settings, invalidation::FILL_WINDOW};
 use mizuya_testkit::wait_until_async;
 
 use super::{
@@ -117,6 +117,27 @@ async fn a_response_whose_url_is_invalidated_while_it_is_in_flight_is_not_stored
         };
         assert_eq!(join(ports[0].get(PATH, headers), invalidate).await.0.cache_status(), "fwd=miss");
         assert_eq!(ports[0].get(PATH, &[]).await.body, (requests + 1).to_string());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_response_whose_tag_is_invalidated_while_it_is_in_flight_is_not_stored() {
+    let Setup { service, cluster, ports } = &Setup::start(2, Origin::default()).await;
+    // The second response arrives after the fill window.
+    for (tag, delay) in [("soon", Duration::ZERO), ("late", FILL_WINDOW + Duration::from_millis(100))] {
+        let path = &format!("/held/{tag}?cache-control=max-age=600&cache-tag={tag}");
+        service.hold();
+        let invalidate = async {
+            let requests = async || service.requests(&format!("/held/{tag}"));
+            wait_until_async("the origin has the request", requests, |it| *it == 1).await;
+            cluster.client(2).ask(&format!("INVALIDATE http-tag:shop:{tag}"));
+            tokio::time::sleep(delay).await;
+            service.release();
+        };
+        assert_eq!(join(ports[0].get(path, &[]), invalidate).await.0.cache_status(), "fwd=miss", "{tag}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        assert_eq!(ports[0].get(path, &[]).await.cache_status(), "fwd=miss; stored", "{tag}");
+        assert_eq!(ports[1].get(path, &[]).await.body, "2", "{tag}");
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mizuya_settings::{
-    KeyRule, MapSettings, TAG_PREFIX,
+    KeyRule, MapSettings,
     invalidation::{FILL_WINDOW, FORMAT_VERSION, KeyTemplate, LoadedTable, Settings, Table},
     loads::Rows,
 };
@@ -83,30 +83,6 @@ pub fn watched_tables(postgres: &Postgres) -> BTreeSet<String> {
     postgres.invalidated_tables().iter().map(|table| &table.name).chain(loaded).cloned().collect()
 }
 
-/// Gives HTTP tag keys a fill window. A response that is in flight while its tag is invalidated is stored afterwards,
-/// under a new tag value. The fill window expires that value, and with it those responses.
-pub fn add_tag_rule(maps: &mut Vec<MapSettings>, default_map: &str) {
-    let rules = rules_of(maps, default_map);
-    let of_all = rules.iter().find(|rule| rule.prefix.is_empty()).map_or_default(|rule| rule.fill_window);
-    if !rules.iter().any(|rule| rule.prefix == TAG_PREFIX) {
-        rules.push(KeyRule {
-            prefix: TAG_PREFIX.to_owned(),
-            fill_window: of_all.max(FILL_WINDOW),
-            ..KeyRule::default()
-        });
-    }
-}
-
-/// Returns the rules of the default map, creating its entry if necessary.
-fn rules_of<'a>(maps: &'a mut Vec<MapSettings>, default_map: &str) -> &'a mut Vec<KeyRule> {
-    let is_default = |map: &MapSettings| map.name.as_ref().is_none_or(|name| name == default_map);
-    let position = maps.iter().position(is_default).unwrap_or_else(|| {
-        maps.push(MapSettings::default());
-        maps.len() - 1
-    });
-    &mut maps[position].rules
-}
-
 /// Gives invalidated keys a fill window. A client may read a row before it changes and write it to the cache after the
 /// invalidation; the window expires such stale writes. The rule also reserves the invalidation of the template's prefix
 /// (rule R3, groups of keys).
@@ -115,7 +91,7 @@ pub fn add_fill_windows(
     default_map: &str,
     postgres: &Postgres,
 ) -> Result<(), RenderError> {
-    let rules = rules_of(maps, default_map);
+    let rules = MapSettings::rules_of_default(maps, default_map);
     for key in postgres.invalidated_tables().iter().flat_map(|table| &table.keys) {
         let key = template(key)?;
         let prefix = key.prefix();
@@ -190,6 +166,8 @@ pub fn deployment(desired: &DesiredState<'_>, postgres: &Postgres) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use mizuya_settings::{Origin, TAG_PREFIX};
+
     use super::*;
     use crate::crd::{InvalidatedTable, Invalidation};
 
@@ -217,8 +195,8 @@ mod tests {
         assert_eq!(maps[0], named);
         assert_eq!(maps[1].rules, [rule("", 1, 0), rule("user:1", 2, 5), rule("cart:", 3, 9), rule("user:", 1, 5)]);
         let mut maps = Vec::new();
-        add_tag_rule(&mut maps, "cc-relay");
-        add_tag_rule(&mut maps, "cc-relay");
+        Origin::add_tag_rule(&mut maps, "cc-relay");
+        Origin::add_tag_rule(&mut maps, "cc-relay");
         add_fill_windows(&mut maps, "cc-relay", &invalidation(&["user:{id}"])).unwrap();
         assert_eq!(maps[0].rules, [rule(TAG_PREFIX, 0, 5), rule("user:", 0, 5)]);
         let error = add_fill_windows(&mut maps, "cc-relay", &invalidation(&["{id}"])).unwrap_err().to_string();
