@@ -1,7 +1,6 @@
 # Node 2 of three. Every setting is explained in ../README.md.
 mode: ha
 name: cc-relay-2
-bind_addr: 0.0.0.0:3320
 dmap_name: cc-relay
 environment: lan
 peers: # the other nodes' gossip port: their client port + 2

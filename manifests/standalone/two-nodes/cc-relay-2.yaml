@@ -1,7 +1,6 @@
 # Node 2 of two. Every setting is explained in ../README.md.
 mode: ha
 name: cc-relay-2
-bind_addr: 0.0.0.0:3320
 dmap_name: cc-relay
 environment: lan
 peers:
@@ -10,7 +9,7 @@ replica_count: 2
 read_quorum: 1
 write_quorum: 1
 # Both nodes are needed for any read or write, so this pair survives no failure, and says so when it starts.
-# With auto one node goes on alone, and two that cannot see each other both do. Three nodes avoid both.
+# With 1, one node goes on alone, and two that cannot see each other both do. An arbiter or a third node avoids both.
 member_count_quorum: 2
 leave_timeout: 5s
 security:

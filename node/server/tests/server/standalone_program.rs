@@ -27,7 +27,8 @@ fn network_with_secrets() -> Network {
 
 /// Starts the program with a settings file in which names become addresses.
 fn start_node(network: &Network, text: &str, member: u8) -> Process {
-    let mut text = text.replace("0.0.0.0", &network.name(member));
+    let address = if text.contains("bind_addr") { "" } else { "bind_addr: 0.0.0.0:3320\n" };
+    let mut text = format!("{text}{address}").replace("0.0.0.0", &network.name(member));
     for other in 1..=3 {
         text = text.replace(&format!("cc-relay-{other}"), &network.name(other));
     }
@@ -37,10 +38,9 @@ fn start_node(network: &Network, text: &str, member: u8) -> Process {
     Process::start_with_file(&mut command, &text)
 }
 
-/// Starts the program with a file in cc-relay's layout, which names neither the member nor, in every mode, its address.
+/// Starts the program with a file in cc-relay's layout, which doesn't name the member.
 fn start_with_cc_relay_file(network: &Network, text: &str, member: u8) -> Process {
-    let address = if text.contains("bind_addr") { "" } else { "bind_addr: 0.0.0.0:3320\n" };
-    start_node(network, &format!("{text}{address}name: cc-relay-{member}\n"), member)
+    start_node(network, &format!("{text}name: cc-relay-{member}\n"), member)
 }
 
 fn start(network: &Network, layout: &str, members: u8) -> Vec<Process> {
