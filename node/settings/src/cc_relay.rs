@@ -198,4 +198,10 @@ mod tests {
             assert!(error.contains(expected), "{text}: {error}");
         }
     }
+
+    #[test]
+    fn a_member_keeps_two_copies_unless_its_file_is_cc_relays() {
+        let copies = |text| crate::Settings::load(text).unwrap().settings.replica_count;
+        assert_eq!((copies("mode: ha"), copies("cache: {mode: ha, olric: {embedded: true}}")), (2, 1));
+    }
 }

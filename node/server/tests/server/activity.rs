@@ -199,6 +199,11 @@ fn a_connection_to_one_node_is_listed_and_killed_through_another() {
     }
     assert_eq!(client.ask("EXEC"), "*2\r\n+OK\r\n+OK\r\n");
     assert_eq!(client.rest(), b"");
+
+    let mut of_user = [cluster.client(1), cluster.client(2)];
+    of_user.iter_mut().for_each(|client| assert_eq!(client.ask("PING"), "+PONG\r\n"));
+    redis_cli(&cluster, 3, &["CLIENT", "KILL", "USER", "default"]);
+    of_user.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
 }
 
 #[test]
