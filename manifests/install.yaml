@@ -687,7 +687,7 @@ spec:
                       - message: 'origins: errorTtl must be in whole seconds, as in HTTP, and at most 5m'
                         rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')).getMilliseconds() % 1000 == 0 && duration(self.replace(''d'', ''00h'')) <= duration(''5m'')'
                     ignoreHeaders:
-                      description: Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients share the responses, including clients without it.
+                      description: Request headers to exclude from the cache key, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL, `Vary` and unknown headers, and bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients share the responses, including clients without it.
                       items:
                         maxLength: 128
                         pattern: ^[A-Za-z0-9._-]+\*?$
@@ -1773,11 +1773,11 @@ spec:
                     type: integer
                   memberCountQuorum:
                     default: auto
-                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three nodes). With more than five nodes, only five vote, and `auto` means three of those. With `auto` and four nodes, three vote. Default: `auto`.'
+                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority. With more than five nodes, only five vote, and `auto` means three of those. With `auto`, three of four nodes vote, and two nodes get an arbiter: a small third pod that only votes. Default: `auto`.'
                     x-kubernetes-int-or-string: true
                   readFrom:
                     default: primary
-                    description: 'Which copies answer reads. With `nearest`, the node that a client is connected to answers hits from its own replica. That saves a hop, and the value is as fresh as on the primary. Misses still go to the primary. Needs three or more nodes, a `factor` above 1, a `readQuorum` of 1, and no `hotKeys.nearCacheTtl`. Default: `primary`.'
+                    description: 'Which copies answer reads. With `nearest`, the node that a client is connected to answers hits from its own replica. That saves a hop, and the value is as fresh as on the primary. Misses still go to the primary. Needs a majority quorum, a `factor` above 1, a `readQuorum` of 1, and no `hotKeys.nearCacheTtl`. Default: `primary`.'
                     enum:
                     - primary
                     - nearest
@@ -1906,7 +1906,7 @@ spec:
                       - message: fillTimeout must be a duration from 1ms to 1h, such as 45s
                         rule: '!(self != '''' && self.matches(''^([0-9]{1,4}d)?([0-9]{1,6}(h|[.][0-9]{1,3}h$))?([0-9]{1,6}(m|[.][0-9]{1,3}m$))?([0-9]{1,6}(s|[.][0-9]{1,3}s$))?([0-9]{1,6}ms)?$'')) || duration(self.replace(''d'', ''00h'')) >= duration(''1ms'') && duration(self.replace(''d'', ''00h'')) <= duration(''1h'')'
                     fillWindow:
-                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
+                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` and `tags` of `postgres.invalidation` and for the tags of `origins`, and otherwise no window.
                       maxLength: 32
                       type: string
                       x-kubernetes-validations:
@@ -2287,8 +2287,8 @@ spec:
               message: 'loads would let every client read these tables without a password: set auth without allowAnonymous, or set postgres.loads.allowAnonymous to true'
               rule: '!has(self.postgres) || !has(self.postgres.loads) || self.postgres.loads.allowAnonymous || has(self.auth) && !self.auth.allowAnonymous'
             - fieldPath: .postgres.loads.maxAge
-              message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
-              rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.postgres.loads.maxAge == ''0s'' || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
+              message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: set replication.memberCountQuorum to auto'
+              rule: '!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || self.postgres.loads.maxAge == ''0s'' || self.replicas == 0 || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas)'
             - fieldPath: .storage
               message: 'mode disabled stores nothing: leave storage out, or set mode to ha'
               rule: self.mode != 'disabled' || !has(self.storage)

@@ -1,5 +1,5 @@
-# The smallest cluster that survives the loss of one node. If the two nodes cannot reach each other, both accept writes,
-# and those of one node are discarded afterwards. The condition Resilient warns of this.
+# The smallest cluster that survives the loss of one node. The operator adds an arbiter: a small third pod that only
+# votes, so that a network split leaves one side serving.
 apiVersion: cache.mizuya.dev/v1alpha1
 kind: CacheCluster
 metadata:

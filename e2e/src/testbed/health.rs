@@ -113,7 +113,7 @@ async fn signs(kubernetes: &Kubernetes, namespace: &str, alerts: &[Alert]) -> Re
             continue;
         }
         signs.extend(signs_in_status(&cache));
-        let selector = format!("app.kubernetes.io/instance={}", cache.name_any());
+        let selector = format!("app.kubernetes.io/instance={},app.kubernetes.io/component!=arbiter", cache.name_any());
         let pods: Api<Pod> = Api::namespaced(kubernetes.client.clone(), namespace);
         for pod in pods.list(&ListParams::default().labels(&selector)).await?.iter().filter(|pod| is_up(pod)) {
             let sign = |name: &str, text: String| Sign { name: name.to_owned(), text };

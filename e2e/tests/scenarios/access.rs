@@ -170,15 +170,21 @@ async fn has_a_wrong_key_for_a_while(
 fn access_that_is_optional_can_be_turned_off_without_an_error() {
     scenario("access-off", LIMIT, async |scenario| {
         let cache = scenario.cache("opened");
-        cache.apply(&json!({ "auth": { "allowAnonymous": true }, "tls": { "mode": "optional" } })).await?;
+        let spec = json!({ "auth": { "allowAnonymous": true }, "tls": { "mode": "optional" } });
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        scenario.log("the cache becomes an older one, which is open without auth");
+        scenario.kubectl(&["delete", "cc", "opened", "--cascade=orphan"]).await?;
+        scenario.kubectl(&["annotate", "configmap", "opened-settings", "cache.mizuya.dev/default-password-"]).await?;
+        cache.apply(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let first_replaced = cache.pod(2);
         let uid = cache.pod_uid(&first_replaced).await?;
-        cache.patch(&json!({ "tls": null })).await?;
+        cache.patch(&json!({ "auth": null, "tls": null })).await?;
         cache.wait_for_replacement(&first_replaced, &uid, READY_LIMIT).await?;
         let binding = cache.secret_files("opened-connection").await?;
-        ensure!(binding["uri"].starts_with(b"redis://"), "the new pod rejects what the Secret says");
+        ensure!(binding["uri"].starts_with(b"redis://opened."), "the new pod rejects what the Secret says");
         cache.wait_until_ready(LIMIT).await?;
         load.finish(&cache).await?.require_no_errors()
     });

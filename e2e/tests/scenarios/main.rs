@@ -4,6 +4,7 @@
 
 mod a_cache_at_rest;
 mod access;
+mod arbiter;
 mod autoscaling;
 mod certificates;
 mod changed_minds;

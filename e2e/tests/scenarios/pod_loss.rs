@@ -129,7 +129,7 @@ fn pod_loss_of_all_pods_at_once_is_reported() {
     scenario("crash-all", LIMIT, async |scenario| {
         scenario.ends_with(&["PartitionsLost"]);
         let cache = scenario.cache("emptied");
-        cache.apply(&json!({ "replicas": 2 })).await?;
+        cache.apply(&json!({ "replicas": 2, "replication": { "memberCountQuorum": 1 } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let pods = cache.pod_names().await?;
         tokio::try_join!(cache.kill_pod(&pods[0]), cache.kill_pod(&pods[1]))?;
@@ -142,7 +142,7 @@ fn pod_loss_of_all_pods_at_once_is_reported() {
 }
 
 /// The recommended layouts survive the loss of one node. The names have the number of nodes, then
-/// factor, read quorum and write quorum. With two nodes this needs a member quorum of 1, which `auto` chooses.
+/// factor, read quorum and write quorum. Two nodes need their arbiter for that.
 #[test]
 fn pod_loss_is_survived_by_the_layout_2_nodes_2_1_1() {
     let replication = json!({ "factor": 2, "readQuorum": 1, "writeQuorum": 1 });

@@ -41,6 +41,8 @@ fn storage_brings_everything_back_after_all_pods_were_deleted_at_once() {
         scenario.log(format!("from the deletion to Ready: {:.1} s", start.elapsed().as_secs_f64()));
         check(&cache, |key| key % DELETED != 0).await?;
         require_encrypted_snapshots(scenario).await?;
+        let settings = scenario.kubectl(&["get", "configmap", "kept-settings", "--output", "yaml"]).await?;
+        ensure!(settings.contains("accept_unencrypted: false"), "a plain snapshot would be loaded");
         for status in cache.node_statuses().await? {
             ensure!(status.problems.iter().all(|problem| problem.code != "VolumeFailed"), "{:?}", status.problems);
         }

@@ -128,6 +128,8 @@ pub struct Identity {
     pub zone: String,
     /// The Kubernetes node or host. Empty when unknown.
     pub machine: String,
+    /// This node only votes (rule T16, arbiters).
+    pub is_arbiter: bool,
     pub protocols: ProtocolRange,
 }
 

@@ -229,9 +229,9 @@ impl Node {
         &self.shared.partitions.events
     }
 
-    /// Returns the number of members, including those that are down.
+    /// Returns the number of members, including those that are down, but no arbiter.
     pub fn members(&self) -> usize {
-        self.shared.view.routing().topology.as_ref().map_or(0, |topology| topology.members.len())
+        self.shared.view.routing().topology.as_ref().map_or(0, |topology| topology.data_members().count())
     }
 
     /// Whether this member has heard from a quorum recently enough to execute commands. Takes no lock.

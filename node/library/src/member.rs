@@ -50,6 +50,7 @@ impl fmt::Debug for Member {
 impl Member {
     pub(crate) async fn start(mut settings: Settings) -> Result<Self, StartError> {
         own_address::remove_from_peers(&mut settings).await;
+        settings.check_pair()?;
         let listeners = Listeners::bind_embedded(&settings).await?;
         let server = Server::start(StartOptions::embedded(settings), listeners)?;
         let engine = server.engine().clone();

@@ -154,6 +154,7 @@ fn planning(topology: &Topology) -> Row {
     };
     let joiner = Joiner {
         machine: String::new(),
+        is_arbiter: false,
         generation: Generation(9_999),
         client_port: 3320,
         peer_port: 3322,
@@ -425,6 +426,7 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
             default_map: "default".to_owned(),
             zone: String::new(),
             machine: String::new(),
+            is_arbiter: false,
             protocols: ProtocolRange::SUPPORTED,
         },
         hash_seed: 7,

@@ -131,6 +131,7 @@ fn store(criterion: &mut Criterion) {
 fn topology() -> Topology {
     let member = |number: u32| Member {
         machine: String::new(),
+        is_arbiter: false,
         past: Past::default(),
         id: MemberId(number),
         name: MemberName::from(format!("sessions-{number}.sessions-peers.default.svc").as_str()),

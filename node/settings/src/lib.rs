@@ -16,6 +16,7 @@
 //! | [`loads`], [`invalidation`] | which rows are read from PostgreSQL, and which changes invalidate keys |
 
 mod address;
+mod arbiter;
 mod cc_relay;
 pub mod credentials;
 mod document;
@@ -264,6 +265,10 @@ pub struct Settings {
     /// are not encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_key: Option<String>,
+    /// With `data_key`: whether a snapshot without encryption is loaded. Set it only while encryption is being added,
+    /// because whoever can write to the volume can forge such a snapshot. Default: the node refuses to start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept_unencrypted: Option<bool>,
     /// Time between two snapshots. 0: only one at shutdown.
     #[serde(with = "duration")]
     pub snapshot_interval: Duration,
@@ -550,6 +555,7 @@ impl Default for Settings {
             eviction: Eviction::Auto,
             data_dir: None,
             data_key: None,
+            accept_unencrypted: None,
             snapshot_interval: Duration::from_mins(5),
             restore: Restore::Strict,
             near_cache_ttl: Duration::ZERO,
@@ -763,9 +769,9 @@ impl Settings {
     /// Fails in a pod that was restored into another namespace with the original's settings and certificates, because
     /// it would join the original cluster.
     pub fn check_namespace(&self) -> Result<(), SettingsError> {
-        let peer = self.peers.first().and_then(|peer| host_and_port(peer)).filter(|_| self.generated_by.is_some());
-        match peer.zip(self.name.as_deref()) {
-            Some(((peer, _), name)) if domain_of(peer) != domain_of(name) => Err(SettingsError::Invalid(format!(
+        let domains: Vec<_> = self.peers.iter().filter_map(|peer| Some(domain_of(host_and_port(peer)?.0))).collect();
+        match self.name.as_deref().filter(|_| self.is_from_operator() && !domains.is_empty()) {
+            Some(name) if !domains.contains(&domain_of(name)) => Err(SettingsError::Invalid(format!(
                 "these settings belong to the cache {}, and this node is {name}; the operator replaces them",
                 self.cluster_name
             ))),
@@ -795,6 +801,7 @@ impl Settings {
         let listed = self.peers.iter().any(|peer| host_and_port(peer).is_some_and(|(host, _)| Some(host) == own));
         Quorums {
             members: self.peers.len() as u32 + u32::from(!listed),
+            has_arbiter: false,
             factor: self.replica_count,
             read: self.read_quorum,
             write: self.write_quorum,

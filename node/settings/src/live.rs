@@ -47,6 +47,7 @@ impl Settings {
             eviction: self.eviction,
             data_dir: self.data_dir,
             data_key: self.data_key,
+            accept_unencrypted: self.accept_unencrypted,
             snapshot_interval: self.snapshot_interval,
             restore: self.restore,
             near_cache_ttl: self.near_cache_ttl,

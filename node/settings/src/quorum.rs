@@ -115,8 +115,10 @@ impl Consistency {
 /// The settings that quorum rules apply to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorums {
-    /// Members of the cluster.
+    /// Members that hold keys.
     pub members: u32,
+    /// Whether a further member only votes.
+    pub has_arbiter: bool,
     /// Copies of each key.
     pub factor: u32,
     /// Copies that confirm a read.
@@ -130,12 +132,16 @@ pub struct Quorums {
 impl Quorums {
     /// The number of voters that must be reachable while all members run.
     pub fn member_quorum(&self) -> u32 {
-        self.member_count.resolve(self.member_count.voters_among(self.members))
+        self.member_count.resolve(self.voters())
+    }
+
+    fn voters(&self) -> u32 {
+        self.member_count.voters_among(self.members + u32::from(self.has_arbiter))
     }
 
     /// Whether both sides of a network split can have a quorum.
-    fn allow_split_brain(&self) -> bool {
-        2 * self.member_quorum() <= self.member_count.voters_among(self.members)
+    pub fn allow_split_brain(&self) -> bool {
+        2 * self.member_quorum() <= self.voters()
     }
 
     /// Warnings about valid combinations that survive fewer failures than one would expect. Each says how to fix it.
@@ -147,7 +153,7 @@ impl Quorums {
                 "a single member loses all keys when it stops, unless it has a volume; use two or more".to_owned(),
             );
         }
-        if self.members > 1 && quorum >= self.members {
+        if self.members > 1 && quorum >= self.members + u32::from(self.has_arbiter) {
             warnings.push(format!(
                 "{} members with a member quorum of {quorum} survive no failure; set the quorum to auto, or add \
                  members",
@@ -157,7 +163,7 @@ impl Quorums {
         if self.members == 2 && quorum == 1 {
             warnings.push(
                 "two members with a member quorum of 1 both accept writes during a network split, and the writes of \
-                 one side are discarded afterwards; use three members"
+                 one side are discarded afterwards; use three members, or an arbiter"
                     .to_owned(),
             );
         }
@@ -192,7 +198,8 @@ mod tests {
 
     #[test]
     fn members_without_a_vote_do_not_raise_the_quorum() {
-        let quorums = Quorums { members: 9, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Auto };
+        let quorums =
+            Quorums { members: 9, has_arbiter: false, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Auto };
         assert_eq!(quorums.member_quorum(), 3);
     }
 
@@ -206,7 +213,8 @@ mod tests {
             (3, 2, 1, 1, 100, "bounded-staleness"),
             (3, 3, 2, 2, 100, "linearizable"),
         ] {
-            let quorums = Quorums { members, factor, read, write, member_count: MemberQuorum::Auto };
+            let quorums =
+                Quorums { members, has_arbiter: false, factor, read, write, member_count: MemberQuorum::Auto };
             assert_eq!(Consistency::of(quorums, Duration::from_millis(near_cache_ms)).to_string(), expected);
         }
     }
@@ -214,7 +222,14 @@ mod tests {
     #[test]
     fn a_quorum_that_is_no_majority_of_the_voters_gets_a_warning() {
         for (members, quorum, is_unsafe) in [(3, 1, true), (4, 2, true), (9, 2, true), (4, 3, false), (9, 3, false)] {
-            let quorums = Quorums { members, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Fixed(quorum) };
+            let quorums = Quorums {
+                members,
+                has_arbiter: false,
+                factor: 2,
+                read: 1,
+                write: 1,
+                member_count: MemberQuorum::Fixed(quorum),
+            };
             let warns = quorums.warnings().iter().any(|warning| warning.contains("both sides of a network split"));
             assert_eq!(warns, is_unsafe, "{quorum} of {members}");
         }
@@ -222,9 +237,25 @@ mod tests {
 
     #[test]
     fn two_members_that_need_both_survive_no_failure() {
-        let quorums = Quorums { members: 2, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Fixed(2) };
+        let quorums = Quorums {
+            members: 2,
+            has_arbiter: false,
+            factor: 2,
+            read: 1,
+            write: 1,
+            member_count: MemberQuorum::Fixed(2),
+        };
         assert!(quorums.warnings()[0].contains("survive no failure"));
-        let three = Quorums { members: 3, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Auto };
+        let three =
+            Quorums { members: 3, has_arbiter: false, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Auto };
         assert!(three.warnings().is_empty());
+    }
+
+    #[test]
+    fn a_pair_with_an_arbiter_has_the_guarantees_of_three_members() {
+        let pair =
+            Quorums { members: 2, has_arbiter: true, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Auto };
+        assert_eq!((pair.member_quorum(), pair.warnings()), (2, Vec::new()));
+        assert_eq!(Consistency::of(pair, Duration::ZERO), Consistency::ReadAfterWrite);
     }
 }

@@ -82,7 +82,8 @@ impl Cluster {
                     self.world.report(Some(Violation::new(one_topology::NAME, text)));
                 }
                 // While a member of such a cluster leaves, its partitions may have no primary that reaches the quorum.
-                let needs_all = self.spec.read_quorum.max(self.spec.write_quorum) as usize >= self.spec.members;
+                let holders = self.spec.members - usize::from(self.arbiter.is_some());
+                let needs_all = self.spec.read_quorum.max(self.spec.write_quorum) as usize >= holders;
                 let may_miss_quorum = needs_all && self.faults.has_changed_lately(self.world.now);
                 // A broken stream loses the long replies under way (rule M1, long replies), which no planned change
                 // may.

@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     pub(crate) maps: Vec<MapSettings>,
     pub(crate) zones: &'static [&'static str],
     pub(crate) former_size: usize,
+    /// The host whose node only votes.
+    pub(crate) arbiter: Option<usize>,
     /// Whether every message passes through the protobuf codec. Most random histories save that time.
     pub(crate) encodes_messages: bool,
     /// How long a node's thread is busy with each slice of slow commands.
@@ -100,6 +102,7 @@ impl Cluster {
             delayed_trainings: None,
             zones: &[""],
             former_size: 0,
+            arbiter: None,
             encodes_messages: true,
             answers: Vec::new(),
             monitor: Monitor::new(fault_model),

@@ -103,6 +103,7 @@ impl Cluster {
                 default_map: MAPS[0].to_owned(),
                 zone: self.zones[host % self.zones.len()].to_owned(),
                 machine: String::new(),
+                is_arbiter: self.arbiter == Some(host),
                 protocols: self.protocols,
             },
             hash_seed: spec.hash_seed(),

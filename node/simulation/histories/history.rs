@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use crate::{
     cluster::Cluster,
     invariants::one_topology,
-    spec::FaultModel,
+    spec::{ClusterSpec, FaultModel},
     world::{EntryKey, Statistics, Trace, Violation},
 };
 
@@ -50,10 +50,20 @@ pub(crate) fn check_with(seed: u64, prepare: impl Fn(&mut Cluster)) {
     }
 }
 
-fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Cluster)) -> Played {
+/// Returns the cluster of a seed's history.
+pub(crate) fn spec_of(seed: u64) -> ClusterSpec {
+    draw(seed).1
+}
+
+fn draw(seed: u64) -> (FaultModel, ClusterSpec, StdRng) {
     let mut rng = StdRng::seed_from_u64(seed);
     let (fault_model, mut spec) = FaultModel::draw(&mut rng);
     spec.vary(seed, fault_model);
+    (fault_model, spec, rng)
+}
+
+fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Cluster)) -> Played {
+    let (fault_model, spec, rng) = draw(seed);
     let mut cluster = Cluster::new(fault_model, spec, rng, trace);
     cluster.encodes_messages = seed.is_multiple_of(ENCODED_ONE_IN);
     prepare(&mut cluster);

@@ -10,11 +10,14 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-pub(crate) use self::{history::check_with, suite::play_suite};
 use self::{
     history::{MIN_COMMANDS, MIN_FAULTS, play},
     report::Run,
     suite::{HISTORIES, number, on_all_cores, replay_command, seeds},
+};
+pub(crate) use self::{
+    history::{check_with, spec_of},
+    suite::play_suite,
 };
 use crate::world::{EntryKey, ONLY_INVARIANT, Trace, Violation};
 

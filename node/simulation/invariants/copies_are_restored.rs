@@ -10,7 +10,7 @@ pub(crate) const NAME: &str = "copies_are_restored";
 /// A partition that has too few copies in sync, or too many copies.
 fn incomplete_partition(nodes: &Nodes, factor: u32) -> Option<String> {
     let Some(topology) = nodes.topology() else { return Some("there is no topology".to_owned()) };
-    let copies = (factor as usize).min(topology.live().count());
+    let copies = (factor as usize).min(topology.live_data_members().count());
     let is_complete = |a: &Assignment| {
         a.copies.len() == copies && a.copies.iter().all(|copy| copy.in_sync() && topology.is_live(copy.member))
     };

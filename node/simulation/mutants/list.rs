@@ -988,6 +988,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "surge_node_takes_its_share",
         "scenarios::late_pods::a_roll_of_a_full_cache_evicts_nothing_with_a_surge_node",
     ),
+    mutant(
+        "arbiter_counts_as_a_holder",
+        "scenarios::arbiters::a_pair_survives_each_crash_and_its_arbiter_gets_no_copy",
+    ),
+    mutant("arbiter_keeps_the_cluster_open", "scenarios::arbiters::a_pair_closes_although_its_arbiter_stays"),
     mutant("rebalancing_evicts_at_once", "scenarios::late_pods::a_change_of_zone_evicts_only_pages_after_repair_after"),
     mutant(
         "drain_ignores_the_sizes_of_partitions",

@@ -1,6 +1,7 @@
 //! Scenarios: each test scripts one history, step by step. Random histories would rarely reach these cases, or could
 //! not assert their expected outcome.
 
+mod arbiters;
 mod batches;
 mod collections;
 mod commits;

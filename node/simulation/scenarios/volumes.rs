@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// A node hands over its primaries, leaves, writes a last snapshot and ends.
-    fn shut_down_gracefully(&mut self, host: usize) {
+    pub(super) fn shut_down_gracefully(&mut self, host: usize) {
         self.begin_leave(host, Intent::Restart);
         self.wait_until_handed_over(host);
         self.leave_and_end(host);
@@ -44,23 +44,26 @@ impl Cluster {
 
     /// All nodes get SIGTERM at about the same time, as when all pods are deleted.
     pub(super) fn shut_down_all(&mut self) {
-        let hosts = self.nodes.running();
-        for host in &hosts {
+        self.shut_down_together(&self.nodes.running());
+    }
+
+    pub(super) fn shut_down_together(&mut self, hosts: &[usize]) {
+        for host in hosts {
             self.run_for_up_to(400);
             self.begin_leave(*host, Intent::Restart);
         }
         let end = self.world.now + 3000;
-        for host in &hosts {
+        for host in hosts {
             let left = end.saturating_sub(self.world.now).max(1);
             self.run_until(left, |c| c.nodes.node(*host).is_none_or(|node| node.admin().leave_progress().drained));
             self.run_for_up_to(300);
             self.finish_leave(*host);
         }
-        for host in &hosts {
+        for host in hosts {
             self.run_until(1000, |c| c.nodes.node(*host).is_none_or(|node| node.admin().leave_progress().gone));
             self.shut_down(*host);
         }
-        self.wait_until("all processes have ended", |c| c.nodes.running().is_empty());
+        self.wait_until("the processes have ended", |c| hosts.iter().all(|host| c.nodes.node(*host).is_none()));
     }
 
     pub(super) fn start_all(&mut self, hosts: Range<usize>) {

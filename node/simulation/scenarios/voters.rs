@@ -77,11 +77,11 @@ fn links(side: &[usize], others: &[usize]) -> impl Iterator<Item = (usize, usize
     side.iter().flat_map(|one| others.iter().flat_map(move |other| [(*one, *other), (*other, *one)]))
 }
 
-fn split(cluster: &mut Cluster, side: &[usize], others: &[usize]) {
+pub(super) fn split(cluster: &mut Cluster, side: &[usize], others: &[usize]) {
     links(side, others).for_each(|(from, to)| cluster.world.network.block(from, to, Cut::Everything));
 }
 
-fn heal(cluster: &mut Cluster, side: &[usize], others: &[usize]) {
+pub(super) fn heal(cluster: &mut Cluster, side: &[usize], others: &[usize]) {
     links(side, others).for_each(|(from, to)| cluster.unblock(from, to, Cut::Everything));
 }
 

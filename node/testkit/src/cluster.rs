@@ -23,6 +23,7 @@ pub struct Cluster {
     change: Box<dyn Fn(Settings) -> Settings + Send + Sync>,
     has_volumes: bool,
     has_faults: bool,
+    arbiter: Option<u8>,
     zones: &'static [&'static str],
     names: Option<NameService>,
     millicores: Option<u64>,
@@ -39,6 +40,7 @@ impl Cluster {
             change: Box::new(|settings| settings),
             has_volumes: false,
             has_faults: false,
+            arbiter: None,
             zones: &[""],
             names: None,
             millicores: None,
@@ -66,6 +68,11 @@ impl Cluster {
     /// Lets the nodes accept [`Self::inject`].
     pub fn with_faults(self) -> Self {
         Self { has_faults: true, ..self }
+    }
+
+    /// Starts this member as an arbiter.
+    pub fn with_arbiter(self, member: u8) -> Self {
+        Self { arbiter: Some(member), ..self }
     }
 
     /// Assigns these zones, or `zone/machine`, to the members in turn.
@@ -122,6 +129,7 @@ impl Cluster {
         let place = self.zones[usize::from(member - 1) % self.zones.len()];
         let (zone, machine) = place.split_once('/').unwrap_or((place, ""));
         command.args(["--threads", "2", "--zone", zone, "--machine", machine]);
+        command.args((self.arbiter == Some(member)).then_some("--arbiter"));
         command.envs(self.has_faults.then(|| ("MIZUYA_TEST_FAULTS", self.faults(member))));
         mark_packets(&mut command, member);
         self.processes.insert(member, Process::start_with(&mut command, &self.settings_of(member)));

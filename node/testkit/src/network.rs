@@ -10,7 +10,9 @@ use std::{
 
 use crc::{CRC_16_XMODEM, Crc};
 use mizuya_pki::{Authority, CA_CERTIFICATE, GOSSIP_KEY, Subject, gossip};
-use mizuya_settings::{DEFAULT_CLIENT_PORT, DEFAULT_HTTP_PORT, GOSSIP_PORT_OFFSET, Mode, Settings};
+use mizuya_settings::{
+    DEFAULT_CLIENT_PORT, DEFAULT_HTTP_PORT, GOSSIP_PORT_OFFSET, Mode, Settings, quorum::MemberQuorum,
+};
 use mizuya_wire::admin::{
     MemberState, MemberSummary, StatusReply, StatusRequest, TopologyRequest, admin_client::AdminClient,
 };
@@ -119,6 +121,7 @@ impl Network {
             http_addr: self.http_address(member),
             peers: (1..=members).map(|peer| format!("{}:{PEER_PORT}", self.name(peer))).collect(),
             replica_count: u32::from(members.min(2)),
+            member_count_quorum: if members == 2 { MemberQuorum::Fixed(1) } else { MemberQuorum::Auto },
             partitions: 32,
             max_memory: Some(64 << 20),
             hash_seed: Some(HASH_SEED),

@@ -17,6 +17,9 @@ pub use reason::Reason;
 
 pub use self::proto::{admin::v1 as admin, peer::v1 as peer};
 
+/// The first version of the peer protocol whose nodes know arbiters (rule T16, arbiters).
+pub const ARBITERS_SINCE_PROTOCOL: u32 = 4;
+
 /// Nested as the protobuf packages are, because generated code refers to other packages by relative paths.
 #[allow(missing_docs, clippy::pedantic)]
 mod proto {

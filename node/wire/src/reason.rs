@@ -90,6 +90,8 @@ pub enum Reason {
     PodStuckTerminating,
     /// A pod's Kubernetes node is not ready.
     KubernetesNodeLost,
+    /// The arbiter of a cache with two nodes does not run, or has not joined.
+    ArbiterMissing,
 
     // Available
     /// Every key is served.

@@ -529,17 +529,15 @@ pub const RULES: &[Rule] = &[
         "nodes must not get the Secret in postgres.secretName, whose user can read every change in the database: for \
          loads, use a Secret with a user who may only SELECT",
     ),
-    // A cluster has at most five voters, so 3 is always a majority. `auto` resolves to 1 for two members.
+    // A cluster has at most five voters, so 3 is always a majority.
     spec_rule(
         ".postgres.loads.maxAge",
         "!has(self.postgres) || !has(self.postgres.loads) || !has(self.postgres.loads.maxAge) || \
          self.postgres.loads.maxAge == '0s' || self.replicas == 0 || \
-         (type(self.replication.memberCountQuorum) == int ? \
-         self.replication.memberCountQuorum >= 3 || \
-         2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : \
-         (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))",
-        "loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 \
-         nodes and set replication.memberCountQuorum to auto",
+         type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum >= 3 || \
+         2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas)",
+        "loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: set \
+         replication.memberCountQuorum to auto",
     ),
     duration_rule!(
         "spec.postgres.loads.maxAge",

@@ -45,6 +45,7 @@ pub(crate) fn joiner(hello: &Hello) -> Joiner {
         peer_port: hello.peer_port,
         zone: hello.zone.clone(),
         machine: hello.machine.clone(),
+        is_arbiter: hello.is_arbiter,
         protocols: hello.protocols,
     }
 }
@@ -141,7 +142,7 @@ impl Bootstrap<'_> {
             last + timeout <= self.now
         };
         let may_start = missing.is_empty() || (missing.iter().all(is_silent) && self.suffice());
-        may_start.then_some(founders)
+        (may_start && founders.iter().any(|hello| !hello.is_arbiter)).then_some(founders)
     }
 
     /// Returns how long to wait for missing nodes that may have keys (rule U3, last holders).
@@ -198,8 +199,13 @@ impl Bootstrap<'_> {
     /// Builds the entry of a configured peer that has not appeared yet. It counts toward the cluster's size (rules V1
     /// and V3, how a cluster comes back).
     fn absent(&self, id: MemberId, name: &MemberName) -> Member {
-        let unknown =
-            Joiner { generation: Generation(0), zone: String::new(), machine: String::new(), ..joiner(&self.own) };
+        let unknown = Joiner {
+            generation: Generation(0),
+            zone: String::new(),
+            machine: String::new(),
+            is_arbiter: false,
+            ..joiner(&self.own)
+        };
         unknown.member(id, name, MemberState::Down)
     }
 

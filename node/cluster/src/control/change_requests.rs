@@ -116,7 +116,7 @@ impl ReceivedRequests {
             }
             TopologyChange::Close => {
                 let leaving = (MemberState::Leaving(Intent::Restart), until);
-                let staying = committed.live().filter(|member| member.state != leaving.0);
+                let staying = committed.live_data_members().filter(|member| member.state != leaving.0);
                 self.states.extend(staying.map(|member| (member.id, leaving)));
             }
             TopologyChange::Forget(name) if self.forget.len() < MAX_KEPT => {

@@ -285,7 +285,7 @@ fn has_last_copies(topology: &Topology, me: MemberId) -> bool {
 fn has_taker(routing: &Routing, missing: &MissingMembers) -> bool {
     let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return false };
     !missing.has_volumes
-        && topology.in_state(MemberState::Active).any(|member| member.id != me)
+        && topology.data_members_in(MemberState::Active).any(|member| member.id != me)
         && has_last_copies(topology, me)
 }
 

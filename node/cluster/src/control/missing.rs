@@ -67,7 +67,7 @@ impl MissingMembers {
             (member.id, absence)
         });
         self.absences = updated.collect();
-        let is_disturbed = topology.members.iter().any(|member| member.state != MemberState::Active);
+        let is_disturbed = topology.data_members().any(|member| member.state != MemberState::Active);
         let has_admitted = std::mem::replace(&mut self.next_member, topology.next_member) != topology.next_member;
         self.undisturbed = if is_disturbed || has_admitted { Duration::ZERO } else { self.undisturbed + passed };
     }
@@ -94,7 +94,7 @@ impl MissingMembers {
     /// Whether a member may rejoin at any moment, so that a leaving member could hand over to it (rule U5, handover).
     pub(super) fn awaits_paused_member(&self, topology: &Topology) -> bool {
         let is_awaited = |member: &Member| member.may_be_paused() && !self.until_given_up(member).is_zero();
-        !self.has_volumes && topology.members.iter().any(is_awaited) && !mutant!("handover_gives_up_on_a_paused_member")
+        !self.has_volumes && topology.data_members().any(is_awaited) && !mutant!("handover_gives_up_on_a_paused_member")
     }
 
     /// Returns how much longer this member's stand-ins take only free memory.

@@ -362,6 +362,7 @@ impl Control {
             topology: topology.map(|topology| (topology.cluster, topology.ballot)),
             joining: self.wants_to_join(),
             machine: identity.machine.clone(),
+            is_arbiter: identity.is_arbiter,
             rejoins: self.departure.rejoins,
             loading: self.volume.is_loading,
             protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
@@ -619,10 +620,11 @@ impl Control {
     }
 
     /// Handles a change request. With asymmetric reachability, members may disagree about the coordinator, so a
-    /// non-coordinator relays the request. It relays only to a member that joined earlier, which prevents loops.
+    /// non-coordinator relays the request. It relays only to a member that comes earlier in the order of
+    /// coordinators, which prevents loops.
     fn requested(&mut self, from: &MemberName, change: TopologyChange, cx: &mut CallContext<'_>) {
         let Some(topology) = self.voter.committed() else { return };
-        let place = |name: &MemberName| topology.members.iter().position(|member| member.name == *name);
+        let place = |name: &MemberName| topology.named(name).map(Member::rank);
         if let Some(coordinator) = self.reachability.coordinator(topology, cx.now())
             && coordinator != from
             && (place(coordinator) < place(cx.own_name()) || !topology.has_vote(cx.own_name()))

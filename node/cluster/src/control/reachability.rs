@@ -182,11 +182,10 @@ impl Reachability {
         topology.live().any(|member| self.reaches(member, now) && self.heartbeats.committed(member) > topology.ballot)
     }
 
-    /// The member that proposes topologies now: of the reachable voters, the one that joined first (rule T5, the
-    /// coordinator).
+    /// The member that proposes topologies now: the first of the reachable voters (rule T5, the coordinator).
     pub(crate) fn coordinator<'a>(&self, topology: &'a Topology, now: Millis) -> Option<&'a MemberName> {
-        let mut voters = topology.live().filter(|member| member.has_vote);
-        voters.find(|member| self.reaches(member, now)).map(|member| &member.name)
+        let voters = topology.live().filter(|member| member.has_vote && self.reaches(member, now));
+        voters.min_by_key(|member| member.rank()).map(|member| &member.name)
     }
 
     /// Whether this member has only just joined, so that an earlier voter may seem unreachable although it coordinates.

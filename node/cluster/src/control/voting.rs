@@ -234,7 +234,7 @@ impl Control {
         {
             self.request(change, cx.now());
         }
-        let sharing = mutant!("each_member_allows_all_fills", topology.members.len(), 1);
+        let sharing = mutant!("each_member_allows_all_fills", topology.data_members().count(), 1);
         cx.shared.partitions.protection.fills.share_among(sharing);
         self.renew_lease(cx.shared);
         let is_closing = self.missing.has_volumes && topology.is_closing();

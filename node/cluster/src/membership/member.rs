@@ -50,7 +50,9 @@ pub struct ProtocolRange {
 impl ProtocolRange {
     /// The versions that this program supports. A release that changes a message raises `newest`, and sends the new
     /// form only once [`Topology::protocols`](crate::topology::Topology::protocols) includes the new version.
-    pub const SUPPORTED: Self = Self { oldest: 3, newest: 3 };
+    pub const SUPPORTED: Self = Self { oldest: 3, newest: 4 };
+    /// An arbiter must not meet a node that would give it partitions.
+    pub const OF_ARBITERS: Self = Self { oldest: mizuya_wire::ARBITERS_SINCE_PROTOCOL, ..Self::SUPPORTED };
 
     /// Returns the versions that are in both ranges. The result may be empty.
     #[must_use]
@@ -132,6 +134,8 @@ pub struct Member {
     pub protocols: ProtocolRange,
     /// The Kubernetes node or host, across which voters and copies are spread. Empty if unknown.
     pub machine: String,
+    /// The member only votes: it holds no partition, and has no clients (rule T16, arbiters).
+    pub is_arbiter: bool,
     pub past: Past,
 }
 
@@ -147,6 +151,11 @@ pub struct Past {
 }
 
 impl Member {
+    /// Orders the candidates for coordinator (rule T5, the coordinator).
+    pub(crate) fn rank(&self) -> (bool, MemberId) {
+        (self.is_arbiter, self.id)
+    }
+
     /// Whether the member fell silent without leaving, so that its process may only be paused.
     pub(crate) fn may_be_paused(&self) -> bool {
         self.state == MemberState::Down && !self.past.has_left

@@ -495,7 +495,7 @@ impl Partitions {
         let (entries, bytes) = self
             .primaries()
             .fold((0, 0), |(entries, bytes), copy| (entries + copy.store.len(), bytes + copy.store.bytes()));
-        let nodes = topology.members.len() as u32;
+        let nodes = topology.data_members().count() as u32;
         let factor = topology.live.factor;
         let share = match self.bytes() {
             0 => 1.0 / f64::from(factor.min(nodes).max(1)),

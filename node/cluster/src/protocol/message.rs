@@ -81,6 +81,7 @@ pub struct Hello {
     pub served_lately: bool,
     /// Empty when unknown.
     pub machine: String,
+    pub is_arbiter: bool,
     /// How often this generation has been declared down. Each time, `saved` changes (rule U2, rejoining).
     pub rejoins: u32,
     /// The sender is loading its snapshot, and will join afterwards.

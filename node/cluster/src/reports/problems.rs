@@ -175,7 +175,7 @@ pub(crate) fn copies_without_memory(
     let is_lacking = |each: &Assignment| each.lacks_memory && topology.is_under_replicated(each);
     let lacking = || topology.partitions.iter().enumerate().filter(|(_, each)| is_lacking(each));
     let mebibytes = lacking().map(|(partition, _)| memory.size(partition)).reduce(Add::add)?.bytes.div_ceil(1 << 20);
-    let absent = || topology.members.iter().filter(|member| !member.state.is_live());
+    let absent = || topology.data_members().filter(|member| !member.state.is_live());
     let evicted = match absent().map(|member| missing.until_repair(member).as_secs()).max() {
         Some(seconds @ 1..) if topology.live.write_quorum == 1 => {
             format!("keys, which is allowed in {seconds} s (repairAfter), except for protected ones")
@@ -216,8 +216,8 @@ pub(crate) fn drain_without_memory(topology: &Topology, memory: &MemoryMap) -> O
 /// Reports that `read_from: nearest` has no effect (rule H1, read leases). A single member has no replicas anyway.
 pub(crate) fn no_replica_reads(topology: &Topology) -> Option<Problem> {
     let is_wanted = topology.live.read_from == ReadFrom::Nearest && topology.size() > 1;
-    let message = "only primaries answer reads, because replicas need a member quorum that is a majority; use three \
-                   or more nodes with memberCountQuorum: auto, or set readFrom to primary";
+    let message = "only primaries answer reads, because replicas need a member quorum that is a majority; set \
+                   memberCountQuorum to auto, with three members or an arbiter, or set readFrom to primary";
     (is_wanted && !topology.has_exclusive_leases()).then(|| Problem::new(Reason::NoReplicaReads, "", message))
 }
 
@@ -345,6 +345,7 @@ mod tests {
             peer_port: 3322,
             zone: String::new(),
             machine: String::new(),
+            is_arbiter: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

@@ -120,7 +120,7 @@ pub struct MemberConnections {
 
 pub(crate) fn client_connections(shared: &Shared, control: &Control, now: Millis) -> ClientConnections {
     let routing = shared.view.routing();
-    let members = routing.topology.iter().flat_map(|topology| &topology.members);
+    let members = routing.topology.iter().flat_map(|topology| topology.data_members());
     let serves = |member: &&Member| member.state == MemberState::Active && member.name != shared.config.identity.name;
     let reached = members.filter(serves).filter(|member| control.reachability.reaches(member, now));
     let of_other = |member: &Member| {
@@ -183,7 +183,7 @@ pub(crate) fn reports_of_all(own: &MemberReport, shared: &Shared, control: &Cont
         let heard = control.reachability.heartbeats.of(member).map(|contact| contact.report);
         if member.name == shared.config.identity.name { Some(*own) } else { heard }
     };
-    shared.view.routing().topology.as_ref()?.members.iter().map(report).collect()
+    shared.view.routing().topology.as_ref()?.data_members().map(report).collect()
 }
 
 /// The part of a status that needs a topology.
@@ -207,7 +207,8 @@ impl ClusterView<'_> {
         reply.coordinator = coordinator.map_or_default(ToString::to_string);
         reply.member_quorum = topology.quorum;
         reply.settings = Some(live_settings(&topology.live));
-        reply.members = topology.members.iter().map(|member| self.summary(member)).collect();
+        reply.members = topology.data_members().map(|member| self.summary(member)).collect();
+        reply.arbiters = topology.members.iter().filter(|it| it.is_arbiter).map(|it| self.summary(it)).collect();
         reply.copy_sets = copy_sets(topology);
         reply.voters_reachable = self.topology.voters().filter(|voter| self.is_reachable(voter)).count() as u32;
         reply.partitions_under_replicated = count(&|each| topology.is_under_replicated(each));
@@ -279,7 +280,7 @@ impl ClusterView<'_> {
 
 /// Returns each partition's owners for the admin service.
 pub(crate) fn owners(topology: &Topology) -> admin::TopologyReply {
-    let index = |id| topology.members.iter().position(|member| member.id == id).unwrap_or_default() as u32;
+    let index = |id| topology.data_members().position(|member| member.id == id).unwrap_or_default() as u32;
     let is_known = |id| topology.member(id).is_some();
     let partitions = topology.partitions.iter().enumerate().map(|(number, assignment)| {
         let syncing = assignment.copies.iter().filter(|copy| !copy.in_sync() && is_known(copy.member));
@@ -291,7 +292,7 @@ pub(crate) fn owners(topology: &Topology) -> admin::TopologyReply {
     });
     admin::TopologyReply {
         epoch: topology.ballot.counter,
-        members: topology.members.iter().map(|member| member.name.to_string()).collect(),
+        members: topology.data_members().map(|member| member.name.to_string()).collect(),
         partitions: partitions.collect(),
     }
 }

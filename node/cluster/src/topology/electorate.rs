@@ -138,8 +138,8 @@ impl Topology {
     }
 }
 
-/// Returns the ideal voters: spread over zones and machines first, then preferring current voters, then earlier
-/// joiners.
+/// Returns the ideal voters: spread over zones and machines first, then preferring members with data, then
+/// current voters, then earlier joiners.
 fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<MemberId> {
     let mut elected: Vec<&Member> = Vec::with_capacity(max_voters);
     let can_vote = |member: &&Member| match member.state {
@@ -151,8 +151,9 @@ fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<
     while elected.len() < max_voters {
         let voters_in = |zone: &str| elected.iter().filter(|member| member.zone == zone).count();
         let voters_on = |machine: &str| elected.iter().filter(|member| member.machine == machine).count();
-        let rank =
-            |member: &&Member| (voters_in(&member.zone), voters_on(&member.machine), !member.has_vote, member.id);
+        let rank = |member: &&Member| {
+            (voters_in(&member.zone), voters_on(&member.machine), member.is_arbiter, !member.has_vote, member.id)
+        };
         let others = members.iter().filter(can_vote).filter(|member| elected.iter().all(|known| known.id != member.id));
         let Some(next) = others.min_by_key(rank) else {
             break;
@@ -183,6 +184,7 @@ mod tests {
             peer_port: 3322,
             zone: (number % zones).to_string(),
             machine: String::new(),
+            is_arbiter: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

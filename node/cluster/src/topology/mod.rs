@@ -259,9 +259,22 @@ impl Topology {
         self.members.iter().filter(|member| member.state.is_live())
     }
 
-    /// The member that proposes topologies: the running voter that joined first (rule T5, the coordinator).
+    /// The members that hold partitions and serve clients, running or not: all except arbiters (rule T16, arbiters).
+    pub fn data_members(&self) -> impl Iterator<Item = &Member> + Clone {
+        self.members.iter().filter(|member| !member.is_arbiter || mutant!("arbiter_counts_as_a_holder"))
+    }
+
+    pub fn live_data_members(&self) -> impl Iterator<Item = &Member> {
+        self.data_members().filter(|member| member.state.is_live())
+    }
+
+    pub(crate) fn data_members_in(&self, state: MemberState) -> impl Iterator<Item = &Member> {
+        self.data_members().filter(move |member| member.state == state)
+    }
+
+    /// The member that proposes topologies: the first of the running voters (rule T5, the coordinator).
     pub fn coordinator(&self) -> Option<&Member> {
-        self.live().find(|member| member.has_vote)
+        self.live().filter(|member| member.has_vote).min_by_key(|member| member.rank())
     }
 
     /// Whether the member is in the topology and believed to run.
@@ -284,7 +297,7 @@ impl Topology {
     /// How many copies a partition can have: the factor, or fewer if there are not enough members. A cordoned member
     /// counts only where it holds a copy already; one that is away for a restart is expected back.
     pub fn copies_possible(&self, assignment: &Assignment) -> usize {
-        let may = self.members.iter().filter(|member| match member.state {
+        let may = self.data_members().filter(|member| match member.state {
             MemberState::Down | MemberState::Leaving(_) => false,
             MemberState::Cordoned => assignment.holds(member.id),
             MemberState::Joining | MemberState::Active | MemberState::Away => true,
@@ -329,7 +342,7 @@ impl Topology {
         !assignment.copies.is_empty() && self.holders(assignment).all(|holder| !holder.state.is_live())
     }
 
-    /// Whether the member runs, can hold copies, and is not leaving.
+    /// Whether the member runs, has joined, and is not leaving.
     pub(crate) fn stays(&self, id: MemberId) -> bool {
         self.member(id).is_some_and(|member| matches!(member.state, MemberState::Active | MemberState::Cordoned))
     }
@@ -484,9 +497,10 @@ impl Topology {
         self.live().filter(|member| member.has_vote).count() < self.quorum as usize
     }
 
-    /// Whether every live member is leaving for a restart.
+    /// Whether every live member that holds partitions is leaving for a restart.
     pub(crate) fn all_restart(&self) -> bool {
-        self.live().all(|member| member.state == MemberState::Leaving(Intent::Restart))
+        let counts = |member: &&Member| !member.is_arbiter || mutant!("arbiter_keeps_the_cluster_open");
+        self.live().filter(counts).all(|member| member.state == MemberState::Leaving(Intent::Restart))
     }
 
     /// Whether a cluster with volumes closes as soon as its members are ready (rule V6, closed clusters).

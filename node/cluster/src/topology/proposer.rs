@@ -219,6 +219,7 @@ mod tests {
             peer_port: 3322,
             zone: String::new(),
             machine: String::new(),
+            is_arbiter: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

@@ -28,6 +28,8 @@ pub struct VolumeStats {
     pub last_bytes: u64,
     /// When the last snapshot was begun, in Unix time.
     pub last_unix_ms: u64,
+    /// Whether the volume had no snapshot at the start, or an encrypted one.
+    pub was_encrypted: bool,
 }
 
 /// A job for the thread that writes snapshots.
@@ -93,6 +95,10 @@ impl VolumeQueue {
         stats.snapshots += 1;
         stats.last_bytes = bytes;
         stats.last_unix_ms = began_unix_ms;
+    }
+
+    pub(crate) fn set_encrypted(&self, was_encrypted: bool) {
+        self.stats.lock().was_encrypted = was_encrypted;
     }
 
     pub(crate) fn count_failure(&self) {

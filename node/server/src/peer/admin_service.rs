@@ -128,7 +128,10 @@ impl Admin for AdminService {
         status.loads = clients.loads().status();
         status.stream_position = clients.loads().stream_position();
         status.resident_bytes = resident_anonymous();
-        status.snapshot_unix_ms = engine.volume().map_or(0, |volume| volume.stats().last_unix_ms);
+        let volume = engine.volume().map_or_default(|volume| volume.stats());
+        status.snapshot_unix_ms = volume.last_unix_ms;
+        status.volume_is_encrypted =
+            engine.settings().data_key.is_some() && (volume.was_encrypted || volume.snapshots > 0);
         status.hash_seed = engine.node().config().hash_seed;
         status.secrets = security.secrets().map_or_default(|secrets| secrets.fingerprint.clone().into());
         Ok(Response::new(status))

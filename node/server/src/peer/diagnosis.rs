@@ -124,14 +124,26 @@ impl PeerCheck<'_> {
         }
         let is_due =
             last.is_none_or(|last| last.problem.is_some() || last.checked + CHECK_CLIENT_PORT_EVERY <= self.now);
-        if matches!(member_state, Some(MemberState::Leaving(_))) {
-            // A stopping node closes its client port minutes before it exits, if its last commands take that long.
+        if !self.needs_client_port(is_down) {
             result.client_port = Some(ClientPort { checked: self.now, problem: None });
         } else if is_due || is_down {
             let problem = self.check_client_port(&addresses).await;
             result.client_port = Some(ClientPort { checked: self.now, problem });
         }
         result
+    }
+
+    /// A stopping node closes its client port minutes before it exits, if its last commands take that long. An arbiter
+    /// has none, and a node that is about to join may be one.
+    fn needs_client_port(&self, is_down: bool) -> bool {
+        let routing = self.engine.node().routing();
+        let member = routing.topology.as_ref().and_then(|topology| topology.named(&self.name));
+        match member.map(|member| (member.state, member.is_arbiter)) {
+            _ if self.engine.identity().is_arbiter => false,
+            Some((MemberState::Leaving(_), _) | (_, true)) => false,
+            Some((MemberState::Down, _)) | None => is_down,
+            Some(_) => true,
+        }
     }
 
     fn member_state(&self) -> Option<MemberState> {

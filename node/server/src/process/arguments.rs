@@ -97,6 +97,9 @@ pub struct Run {
     /// Machine that this member runs on; voters and the copies of a key are kept on different machines
     #[arg(long, env = "MIZUYA_MACHINE", default_value = "")]
     pub machine: String,
+    /// Only vote, so that one of two other members can go on alone; holds no keys, and accepts no clients
+    #[arg(long)]
+    pub arbiter: bool,
     /// single (one node), ha (a replicated cluster) or disabled (stores nothing)
     #[arg(long, value_parser = one_of::<Mode>("single, ha or disabled"))]
     pub mode: Option<Mode>,
@@ -217,6 +220,9 @@ impl Run {
         let of_file = settings.check()?;
         unknown.retain(|warning| !of_file.contains(warning));
         self.apply_to(&mut settings);
+        if self.arbiter {
+            settings = settings.for_arbiter()?;
+        }
         let warnings = [unknown.clone(), settings.check()?, settings.ineffective(Host::Program)].concat();
         Ok(CheckedSettings { settings, warnings, unknown })
     }

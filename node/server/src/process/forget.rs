@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Result, anyhow, bail, ensure};
 use mizuya_pki::{NODE_FILES, tls};
-use mizuya_settings::{Settings, host_and_port};
+use mizuya_settings::{Settings, host_and_port, quorum::MemberQuorum};
 use mizuya_wire::admin::{
     ForgetRequest, MemberState, MemberSummary, StatusReply, StatusRequest, admin_client::AdminClient,
 };
@@ -50,7 +50,7 @@ pub(super) async fn forget(settings: &Settings, name: &str) -> Result<String> {
     let (mut client, asked) = connect_to_any(settings).await?;
     let deadline = Instant::now() + AGREED_WITHIN;
     loop {
-        let reason = match judge(&status(&mut client).await?, name) {
+        let reason = match judge(&status(&mut client).await?, name, settings.member_count_quorum) {
             Removal::Refuse(reason) => bail!(reason),
             Removal::Wait => format!("{name} does not answer, but {asked} has not declared it down yet"),
             Removal::Forget => match client.forget(ForgetRequest { member: name.to_owned() }).await {
@@ -69,11 +69,16 @@ pub(super) async fn forget(settings: &Settings, name: &str) -> Result<String> {
     ))
 }
 
-fn judge(status: &StatusReply, name: &str) -> Removal {
-    let Some(member) = status.members.iter().find(|member| member.name == name) else {
+fn judge(status: &StatusReply, name: &str, quorum: MemberQuorum) -> Removal {
+    let Some(member) = status.members.iter().chain(&status.arbiters).find(|member| member.name == name) else {
         return Removal::Refuse(format!("'{name}' is not a member; members are {}", names(&status.members)));
     };
+    let leaves_pair = quorum == MemberQuorum::Auto && status.members.len() + status.arbiters.len() == 3;
     match member.state() {
+        MemberState::Down | MemberState::Away if leaves_pair => Removal::Refuse(format!(
+            "without {name}, the other two would both accept writes in a network split: start its replacement first. \
+             To accept that risk, repeat this command with member_count_quorum: 1 in the settings"
+        )),
         MemberState::Down | MemberState::Away => Removal::Forget,
         _ if !member.reachable => Removal::Wait,
         _ => Removal::Refuse(format!(
@@ -159,6 +164,11 @@ mod tests {
             member("d", MemberState::Away, false),
         ];
         let status = StatusReply { members, ..StatusReply::default() };
+        let three = StatusReply { members: status.members[..3].to_vec(), ..StatusReply::default() };
+        assert_eq!(judge(&three, "c", MemberQuorum::Fixed(1)), Removal::Forget);
+        assert!(matches!(judge(&three, "c", MemberQuorum::Auto), Removal::Refuse(it) if it.contains("network split")));
+
+        let judge = |status, name| judge(status, name, MemberQuorum::Auto);
         assert_eq!(judge(&status, "b"), Removal::Wait);
         assert_eq!([judge(&status, "c"), judge(&status, "d")], [Removal::Forget, Removal::Forget]);
         for (name, expected) in [("a", "stop it first"), ("x", "members are a, b, c (down), d")] {

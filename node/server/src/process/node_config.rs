@@ -23,11 +23,19 @@ const GATHER_BACKOFF: u32 = 64;
 
 /// Builds the protocol's configuration. `zone` and `machine` are empty if unknown. Logs a warning if the memory budget
 /// is a guess.
-pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, machine: String) -> Config {
+pub(super) fn node_config(
+    settings: &Settings,
+    hash_seed: u64,
+    zone: String,
+    machine: String,
+    is_arbiter: bool,
+) -> Config {
     let is_alone = !settings.is_clustered();
     let name = settings.name.clone().unwrap_or_else(host_name);
     let limits = MemoryLimits::read(settings.entries_limit());
-    limits.warn_if_unexpected(settings.entries_limit());
+    if !is_arbiter {
+        limits.warn_if_unexpected(settings.entries_limit());
+    }
     let max_bytes = limits.entries;
     let configured = || settings.peers.iter().filter_map(|peer| host_and_port(peer));
     let peers = configured().filter(|(host, _)| *host != name).map(|(host, port)| (host.to_owned(), port)).collect();
@@ -43,7 +51,8 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String, mac
             default_map: settings.dmap_name.clone(),
             zone,
             machine,
-            protocols: ProtocolRange::SUPPORTED,
+            is_arbiter,
+            protocols: if is_arbiter { ProtocolRange::OF_ARBITERS } else { ProtocolRange::SUPPORTED },
         },
         hash_seed: if is_alone && settings.hash_seed.is_none() { rand::random() } else { hash_seed },
         partitions: settings.partitions,

@@ -52,6 +52,7 @@ pub fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
 fn check_config(file: &Path) -> anyhow::Result<()> {
     let run = Run { config: Some(file.to_owned()), ..Run::default() };
     let CheckedSettings { settings, warnings, .. } = run.settings()?;
+    settings.check_pair()?;
     for warning in &warnings {
         println!("warning: {warning}");
     }
@@ -100,13 +101,15 @@ async fn start(mut settings: Settings, run: &Run, log_filter: LogFilter) -> anyh
     for peer in own_address::remove_from_peers(&mut settings).await {
         tracing::info!(peer, "ignoring this node's own address in peers");
     }
+    settings.check_pair()?;
     let zone = match &run.zone_file {
         Some(file) if run.zone.is_empty() => zone_file::read(file, zone_file::TIMEOUT).await,
         _ => run.zone.clone(),
     };
     // Report missing certificates before a port that is in use.
     load_security(&settings)?;
-    let listeners = Listeners::bind(&settings).await?;
+    let mut listeners = Listeners::bind(&settings).await?;
+    listeners.client.take_if(|_| run.arbiter);
     let for_cpus = || threads::default_count(MemoryLimits::read(settings.entries_limit()).entries, run.cpus);
     let threads = run.threads.map_or_else(for_cpus, NonZeroUsize::get);
     let options = StartOptions {
@@ -114,6 +117,7 @@ async fn start(mut settings: Settings, run: &Run, log_filter: LogFilter) -> anyh
         settings_file: SettingsFile::of(run),
         zone,
         machine: run.machine.clone(),
+        is_arbiter: run.arbiter,
         owns_process: true,
         threads,
         log_filter: Some(log_filter),

@@ -58,6 +58,8 @@ pub struct StartOptions {
     pub zone: String,
     /// Within a zone, voters are chosen on different machines; empty when unknown.
     pub machine: String,
+    /// The node only votes (rule T16, arbiters).
+    pub is_arbiter: bool,
     /// True if the process only runs this node. Then entries are evicted when the process as a whole takes too much
     /// memory, and the allocator may be configured.
     pub owns_process: bool,
@@ -119,12 +121,13 @@ pub struct Server {
 impl Server {
     /// Starts a node on these sockets. Must be called in a Tokio runtime.
     pub fn start(options: StartOptions, listeners: Listeners) -> Result<Self, StartError> {
-        let StartOptions { settings, settings_file, zone, machine, owns_process, threads, log_filter } = options;
+        let StartOptions { settings, settings_file, zone, machine, is_arbiter, owns_process, threads, log_filter } =
+            options;
         let security = Arc::new(load_security(&settings)?);
         settings.check_protected_mode()?;
         let gate = Arc::new(Gate::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
-        let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine);
+        let config = node_config(&settings, security.hash_seed(&settings)?, zone, machine, is_arbiter);
         let threads =
             Arc::new(Threads::start(threads).map_err(|source| StartError::Threads { count: threads, source })?);
         let (queue, inbox) = settings.data_dir.is_some().then(VolumeQueue::new).unzip();

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A block's nonce is the file's random ID plus the block's index, so blocks can't be reordered or moved between files.
-//! The snapshot parser detects truncation. A file without this header is plaintext, from before a key was configured.
+//! The snapshot parser detects truncation. A file without this header is plaintext, which anybody can write. With a
+//! key, it is read only while encryption is being added.
 //!
 //! A block that fails to decrypt either needs another key, which a user can add, or is corrupt. To tell the two apart,
 //! a second small file records the key's ID.
@@ -17,7 +18,7 @@ use std::{
 };
 
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce};
-use mizuya_cluster::protocol::snapshot::MAX_BODY_BYTES;
+use mizuya_cluster::protocol::snapshot::{self, MAX_BODY_BYTES};
 use mizuya_settings::credentials::{SHORTEST_KEY, snapshot_keys};
 use sha2::{Digest, Sha256};
 
@@ -38,7 +39,10 @@ const MAX_BLOCK: usize = MAX_BODY_BYTES + 2 * PLAIN_BYTES;
 /// The snapshot keys. The first encrypts, and all are tried for decryption, which allows rotation. Empty if encryption
 /// is off.
 #[derive(Default)]
-pub(super) struct Keys(Vec<Key>);
+pub(super) struct Keys {
+    all: Vec<Key>,
+    accepts_plaintext: bool,
+}
 
 struct Key {
     cipher: ChaCha20Poly1305,
@@ -57,13 +61,17 @@ impl Keys {
             cipher: ChaCha20Poly1305::new(&Sha256::digest(text)),
             id: fingerprint(&[b"mizuya snapshot key ", text].concat()),
         };
-        Ok(Self(keys.iter().map(Vec::as_slice).map(key).collect()))
+        Ok(Self { all: keys.iter().map(Vec::as_slice).map(key).collect(), accepts_plaintext: false })
+    }
+
+    pub(super) fn accepting_plaintext(self, accepts_plaintext: bool) -> Self {
+        Self { accepts_plaintext, ..self }
     }
 
     /// Records the ID of the key for the next snapshot. Call this before the old snapshot is replaced, while its key is
     /// still known.
     pub(super) fn name_newest(&self, folder: &Path) -> io::Result<()> {
-        match self.0.first() {
+        match self.all.first() {
             Some(key) if !fs::read(folder.join(KEY_FILE)).is_ok_and(|named| named == key.id.as_bytes()) => {
                 atomic_file::replace(folder, KEY_FILE, |file| file.write_all(key.id.as_bytes()))
             }
@@ -73,7 +81,16 @@ impl Keys {
 
     /// Whether these keys include the one recorded for the folder's snapshot.
     fn are_named(&self, folder: &Path) -> bool {
-        fs::read(folder.join(KEY_FILE)).is_ok_and(|named| self.0.iter().any(|key| key.id.as_bytes() == named))
+        fs::read(folder.join(KEY_FILE)).is_ok_and(|named| self.all.iter().any(|key| key.id.as_bytes() == named))
+    }
+}
+
+/// Whether the folder has no such file, or an encrypted one.
+pub(super) fn is_encrypted(folder: &Path, name: &str) -> bool {
+    let mut start = [0; MAGIC.len()];
+    match File::open(folder.join(name)).and_then(|mut file| file.read_exact(&mut start)) {
+        Ok(()) => start == *MAGIC,
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
 }
 
@@ -94,7 +111,7 @@ pub(super) struct BlockWriter<'a> {
 
 impl<'a> BlockWriter<'a> {
     pub(super) fn start(keys: &'a Keys, to: &'a mut File) -> io::Result<Self> {
-        let cipher = keys.0.first().map(|key| &key.cipher);
+        let cipher = keys.all.first().map(|key| &key.cipher);
         let file = rand::random::<[u8; FILE_BYTES]>();
         if cipher.is_some() {
             to.write_all(&[&MAGIC[..], &FORMAT.to_le_bytes(), &file].concat())?;
@@ -126,6 +143,11 @@ pub(super) enum Undecrypted {
     NoKey,
     #[error("it is encrypted with another key; add that key to the file of data_key, or remove the snapshot")]
     OtherKey,
+    #[error(
+        "it is not encrypted, although a key is configured; remove it, or set accept_unencrypted while you add \
+         encryption"
+    )]
+    Plaintext,
     #[error("its encryption has format {0}, and this release reads up to format {FORMAT}")]
     NewerFormat(u16),
     #[error("its encrypted block {0} is damaged")]
@@ -149,6 +171,10 @@ impl<'a> BlockReader<'a> {
         let mut start = Vec::new();
         (&from).take(HEADER as u64).read_to_end(&mut start)?;
         let Some((format, file)) = start.strip_prefix(MAGIC).and_then(|rest| rest.split_first_chunk()) else {
+            if !keys.all.is_empty() && !keys.accepts_plaintext {
+                let is_snapshot = start.starts_with(snapshot::MAGIC);
+                return Ok(Err(if is_snapshot { Undecrypted::Plaintext } else { Undecrypted::Damaged(0) }));
+            }
             return Ok(Ok(Self { folder, from, keys, start, encrypted: None, blocks: 0 }));
         };
         let encrypted = file.first_chunk().copied();
@@ -157,7 +183,7 @@ impl<'a> BlockReader<'a> {
             FORMAT if encrypted.is_some() => {}
             _ => return Ok(Err(Undecrypted::Damaged(0))),
         }
-        if keys.0.is_empty() {
+        if keys.all.is_empty() {
             return Ok(Err(Undecrypted::NoKey));
         }
         Ok(Ok(Self { folder, from, keys, start: Vec::new(), encrypted, blocks: 0 }))
@@ -182,7 +208,7 @@ impl<'a> BlockReader<'a> {
         }
         let number = self.blocks;
         self.blocks += 1;
-        for key in &self.keys.0 {
+        for key in &self.keys.all {
             let mut text = block.clone();
             if key.cipher.decrypt_in_place(&nonce(file, number), MAGIC, &mut text).is_ok() {
                 return Ok(Ok(text));

@@ -91,7 +91,11 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
     let (progress, loading) = mpsc::channel();
     match folder.claim_at_start() {
         Ok(()) => {
-            let (path, keys, engine) = (folder.path().to_owned(), read_keys()?, engine.clone());
+            let keys = read_keys()?.accepting_plaintext(engine.settings().accept_unencrypted == Some(true));
+            if let Some(queue) = engine.volume() {
+                queue.set_encrypted(encryption::is_encrypted(folder.path(), snapshot_file::FILE));
+            }
+            let (path, engine) = (folder.path().to_owned(), engine.clone());
             thread("volume-load").spawn(move || load(&path, &keys, &engine, &progress)).map_err(StartError::Threads)?;
         }
         // Only log this: the first topology write fails too, and then the status reports it.

@@ -31,7 +31,7 @@ pub(super) enum Found {
     Nothing,
     /// A valid snapshot, whose sections were given to the caller.
     Valid,
-    /// A snapshot whose key is missing. It stays in place.
+    /// A snapshot whose key is missing, or that should be encrypted. It stays in place.
     Locked(Undecrypted),
     /// A snapshot that a newer release wrote. It stays in place. Holds the formats, for the user.
     Newer(String),
@@ -127,7 +127,7 @@ pub(super) fn read(
     };
     let reason = match read_sections(folder, keys, Reader::checking(clock), &mut check) {
         Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
-        Err(ReadError::Undecrypted(why @ (Undecrypted::NoKey | Undecrypted::OtherKey))) => {
+        Err(ReadError::Undecrypted(why @ (Undecrypted::NoKey | Undecrypted::OtherKey | Undecrypted::Plaintext))) => {
             return Ok(Found::Locked(why));
         }
         Err(
@@ -284,7 +284,8 @@ mod tests {
         let second = "the second random text";
         let is_readable = |keys: &Keys| load_with(folder.path(), keys) == (Found::Valid, sections(1));
         write(folder.path(), &Keys::default(), sections(1).into_iter(), CLOCK).unwrap();
-        assert!(is_readable(&keys(first)), "it was written before there was a key");
+        assert_eq!(load_with(folder.path(), &keys(first)), (Found::Locked(Undecrypted::Plaintext), vec![]));
+        assert!(is_readable(&keys(first).accepting_plaintext(true)), "it was written before there was a key");
         write(folder.path(), &keys(first), sections(1).into_iter(), CLOCK).unwrap();
         let file = fs::read(folder.path().join(FILE)).unwrap();
         assert!(file.starts_with(b"MIZUYAEN") && !file.windows(8).any(|bytes| bytes == snapshot::MAGIC));

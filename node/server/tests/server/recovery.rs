@@ -138,4 +138,24 @@ mod as_root {
         cluster.settled();
         assert_eq!(count_after_recovery(&cluster, 3, 0..KEYS), 0);
     }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn only_the_node_that_reaches_the_arbiter_serves() {
+        let mut cluster = Cluster::new(3).with_arbiter(3);
+        (1..=3).for_each(|member| cluster.start(member));
+        cluster.until_settled([1, 2]);
+        fill(cluster.client(1), 0..KEYS);
+        assert!(std::net::TcpStream::connect(cluster.client_address(3)).is_err(), "the arbiter accepts clients");
+        let split = Split::between(&cluster, 1, &[2, 3]);
+        cluster.until(1, "without a quorum", |status| !status.ready);
+        assert!(cluster.client(1).ask("SET key-0 lost").contains("CLUSTERQUORUM"));
+        assert_eq!(count_after_recovery(&cluster, 2, 0..KEYS), KEYS);
+        fill(cluster.client(2), KEYS..2 * KEYS);
+        drop(split);
+        cluster.until_settled([1, 2]);
+        cluster.kill(2);
+        assert_eq!(count_after_recovery(&cluster, 1, 0..2 * KEYS), 2 * KEYS);
+        assert_eq!(cluster.status(3).totals.map(|totals| totals.keys + totals.replica_keys), Some(0));
+    }
 }

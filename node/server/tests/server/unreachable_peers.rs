@@ -87,6 +87,7 @@ fn a_peer_with_the_client_port_is_reported_with_the_right_port() {
     let network = Network::default();
     let mut settings = network.settings(1, 1);
     settings.peers.push(format!("{}:3320", network.name(2)));
+    settings.member_count_quorum = mizuya_settings::quorum::MemberQuorum::Fixed(1);
     let _node = Process::start(&settings);
     let _other = Process::start(&Settings { mode: Mode::Single, ..network.settings(2, 1) });
     let message = network.until_problem(1, "PeerPortIsClientPort", &network.name(2));

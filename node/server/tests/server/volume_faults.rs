@@ -72,6 +72,29 @@ fn change_topology(network: &Network, generation: u64) {
 }
 
 #[test]
+fn a_plain_snapshot_is_loaded_only_while_encryption_is_being_added() {
+    let network = Network::default();
+    let volume = tempfile::tempdir().unwrap();
+    let plain = alone(&network, volume.path());
+    let mut node = start(&network, &plain);
+    write(&network);
+    let keys = network.client(1).ask("DBSIZE");
+    node.stop();
+    let key = network.folder().join("snapshot-key");
+    fs::write(&key, "the first random text").unwrap();
+    let encrypted = Settings { data_key: Some(key.to_string_lossy().into_owned()), ..plain };
+    let mut node = Process::start(&encrypted);
+    assert!(!node.exited().success() && node.log().contains("it is not encrypted"), "{}", node.log());
+
+    for (accept_unencrypted, is_encrypted) in [(Some(true), false), (None, true)] {
+        let mut node = start(&network, &Settings { accept_unencrypted, ..encrypted.clone() });
+        assert_eq!(network.client(1).ask("DBSIZE"), keys);
+        assert_eq!(network.status(1).volume_is_encrypted, is_encrypted);
+        node.stop();
+    }
+}
+
+#[test]
 fn a_damaged_encrypted_snapshot_is_set_aside_and_only_another_key_stops_the_node() {
     let network = Network::default();
     let volume = tempfile::tempdir().unwrap();

@@ -73,6 +73,7 @@ fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
         name: MemberName::from(endpoint.host.as_str()),
         client_port: endpoint.port,
         state: MemberState::Active,
+        is_arbiter: false,
         ..topology.members.first()?.clone()
     };
     let copy = Copy::new(member.id, SyncState::InSync, 0);
@@ -170,7 +171,7 @@ fn nodes(topology: &Topology, own: &MemberName) -> String {
     let primaries =
         ranges(topology, |partition| topology.assignment(partition).primary().filter(is_live).into_iter().collect());
     let mut text = String::new();
-    for member in &topology.members {
+    for member in topology.data_members() {
         let myself = if member.name == *own { "myself," } else { "" };
         let (fail, link) = if member.state.is_live() { ("", "connected") } else { (",fail", "disconnected") };
         let id = node_id(topology.cluster, &member.name);
@@ -195,8 +196,8 @@ fn info(topology: Option<&Topology>) -> String {
     let assigned: u16 =
         topology.map_or(0, |topology| in_sync_ranges(topology).iter().map(|range| range.last - range.first + 1).sum());
     let state = if assigned == SLOTS { "ok" } else { "fail" };
-    let members = topology.map_or(0, |topology| topology.members.len());
-    let live = topology.map_or(0, |topology| topology.live().count());
+    let members = topology.map_or(0, |topology| topology.data_members().count());
+    let live = topology.map_or(0, |topology| topology.live_data_members().count());
     let epoch = topology.map_or(0, |topology| topology.ballot.counter);
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{assigned}\r\ncluster_slots_ok:{assigned}\r\n\

@@ -49,7 +49,7 @@ impl Cluster {
 
     fn restart_within(&mut self, limit: Range<u64>) -> bool {
         let is_busy = self.faults.has_planned_change() && self.fault_model != FaultModel::Unlimited;
-        if self.nodes.running().len() < 2 || is_busy {
+        if self.running_with_data() < 2 || is_busy {
             return false;
         }
         let Some(host) = self.random_victim() else { return false };
@@ -70,7 +70,7 @@ impl Cluster {
 
     fn begin_departure(&mut self, cancelled_after: Option<u64>) -> bool {
         let spec = &self.spec;
-        let running = self.nodes.running().len();
+        let running = self.running_with_data();
         // Where only tolerated faults are allowed, enough members must stay for all copies, even if a late request
         // drains another node too.
         let needed = if self.fault_model.is_tolerated() {
@@ -91,6 +91,10 @@ impl Cluster {
         let departure = Departure { host, since, cancelled_at, leaving_since: None };
         self.faults.active.push(ActiveFault::Departure(departure));
         true
+    }
+
+    fn running_with_data(&self) -> usize {
+        self.nodes.running().into_iter().filter(|host| self.arbiter != Some(*host)).count()
     }
 
     /// Counts the nodes whose drain was committed after its cancellation, and so goes on.

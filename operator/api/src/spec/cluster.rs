@@ -63,14 +63,14 @@ pub struct Replication {
     pub read_quorum: i32,
     /// Which copies answer reads. With `nearest`, the node that a client is connected to answers hits from its own
     /// replica. That saves a hop, and the value is as fresh as on the primary. Misses still go to the primary. Needs
-    /// three or more nodes, a `factor` above 1, a `readQuorum` of 1, and no `hotKeys.nearCacheTtl`.
+    /// a majority quorum, a `factor` above 1, a `readQuorum` of 1, and no `hotKeys.nearCacheTtl`.
     pub read_from: ReadFrom,
     /// Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused.
     /// Replication is synchronous even with `1`: a write waits for every in-sync copy.
     pub write_quorum: i32,
-    /// Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three
-    /// nodes). With more than five nodes, only five vote, and `auto` means three of those. With `auto` and four nodes,
-    /// three vote.
+    /// Number of nodes that must reach each other to serve requests, or `auto` for a majority. With more than five
+    /// nodes, only five vote, and `auto` means three of those. With `auto`, three of four nodes vote, and two nodes get
+    /// an arbiter: a small third pod that only votes.
     #[schemars(schema_with = "field_schemas::member_quorum")]
     pub member_count_quorum: MemberQuorum,
     /// How long a pod may be missing before ordinary entries are evicted to rebuild its copies, such as `10m`. Until

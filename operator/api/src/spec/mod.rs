@@ -16,6 +16,7 @@ mod storage;
 
 use k8s_openapi::api::core::v1::LocalObjectReference;
 use kube::CustomResource;
+use mizuya_settings::quorum::Quorums;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -320,6 +321,19 @@ impl CacheClusterSpec {
             Mode::Ha => self.replication.clone(),
             _ if self.is_clustered() => Replication { factor: self.replication.factor, ..Replication::default() },
             _ => Replication { factor: 1, ..Replication::default() },
+        }
+    }
+
+    /// Returns the quorum settings of a cluster with this many nodes.
+    pub fn quorums(&self, members: u32, has_arbiter: bool) -> Quorums {
+        let replication = self.effective_replication();
+        Quorums {
+            members,
+            has_arbiter,
+            factor: replication.factor.unsigned_abs(),
+            read: replication.read_quorum.unsigned_abs(),
+            write: replication.write_quorum.unsigned_abs(),
+            member_count: replication.member_count_quorum,
         }
     }
 }

@@ -34,8 +34,8 @@ pub struct Origin {
     /// default is `1s`, the maximum `5m`. With `0s`, errors are not cached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_ttl: Option<Duration>,
-    /// Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`,
-    /// `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and
+    /// Request headers to exclude from the cache key, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent`
+    /// and the usual tracing headers are always excluded. A `GET` is keyed by its URL, `Vary` and unknown headers, and
     /// bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients
     /// share the responses, including clients without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -35,7 +35,8 @@ pub struct KeyRule {
     pub negative_ttl: Option<Duration>,
     /// Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was
     /// deleted expires when those 5 seconds end, because its client may have read the database before the change. The
-    /// default is `5s` for the `keys` of `postgres.invalidation`, and otherwise no window.
+    /// default is `5s` for the `keys` and `tags` of `postgres.invalidation` and for the tags of `origins`, and
+    /// otherwise no window.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fill_window: Option<Duration>,
     /// How long a client may take to fill a key (reload it from the database) before another client takes over, at most

@@ -346,6 +346,10 @@ mod tests {
                 "{problem}"
             );
             assert_eq!(setup.requests_with("users"), 0);
+
+            let setup = Setup::new(&json!({ "tls": { "secretName": name } }), StatusCode::NOT_FOUND);
+            setup.reconciler.decide(&setup.cluster).await.unwrap();
+            assert_eq!(setup.requests_with("users"), 0);
         }
     }
 

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::status_reply;
 use crate::logic::{
     names::Child,
-    observed::{KubernetesState, secrets::HiddenFiles},
+    observed::{KubernetesState, PodState, secrets::HiddenFiles},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -52,16 +52,23 @@ pub struct NodeAddress {
 impl NodeAddress {
     /// Returns the address of a node, or `None` if its pod has no IP yet.
     pub fn of(kubernetes: &KubernetesState, ordinal: u32) -> Option<Self> {
-        let id = kubernetes.id();
-        let pod = kubernetes.pods.get(&ordinal)?;
+        Self::of_pod(kubernetes, kubernetes.pods.get(&ordinal)?, kubernetes.id().member(ordinal))
+    }
+
+    pub fn of_arbiter(kubernetes: &KubernetesState) -> Option<Self> {
+        let pod = kubernetes.arbiter.pod.as_ref().filter(|pod| pod.running)?;
+        Self::of_pod(kubernetes, pod, kubernetes.id().arbiter_member())
+    }
+
+    fn of_pod(kubernetes: &KubernetesState, pod: &PodState, member: String) -> Option<Self> {
         let ip = pod.address.as_ref()?;
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
         let port = kubernetes.cluster.spec.ports.gossip_port() as u16;
         let files = kubernetes.secrets.get(&Child::OperatorSecret).map_or_default(|it| it.client_files.clone());
         Some(Self {
             uri: format!("https://{host}:{port}"),
-            member: id.member(ordinal),
-            namespace: id.namespace,
+            member,
+            namespace: kubernetes.id().namespace,
             pod: pod.name.clone(),
             port,
             files,

@@ -23,6 +23,7 @@ use k8s_openapi::{
 use kube::{
     Api, Client, Resource, ResourceExt,
     api::{DynamicObject, ListParams},
+    core::Selector,
 };
 use mizuya_pki::Files;
 use serde::de::DeserializeOwned;
@@ -43,7 +44,7 @@ use crate::{
     crd::{Auth, CacheCluster, OperatorFacts},
     logic::{
         kept_fields,
-        names::{Child, Identity, ROTATED_AT_ANNOTATION, UID_RANGE_ANNOTATION},
+        names::{ARBITER, Child, Identity, ROTATED_AT_ANNOTATION, UID_RANGE_ANNOTATION},
         observed::{
             Credentials, Diagnosis, Incarnation, KubernetesState, NodeReplies, Observed, PodState,
             client_secrets::ClientSecrets,
@@ -195,9 +196,7 @@ impl Observer {
         due_secrets.retain(|child, _| *child != Child::Connection || credentials.problem.is_none());
         let kubernetes =
             KubernetesState { due_secrets, has_default_password, ..Box::pin(self.kubernetes_state(objects)).await? };
-        let replies = self.poll(&kubernetes, &kubernetes.nodes_to_poll(random)).await;
-        let mut nodes = NodeReplies::new(kubernetes.id(), replies);
-        nodes.extend(self.poll(&kubernetes, &kubernetes.more_nodes_to_poll(&nodes, &credentials)).await);
+        let nodes = self.replies(&kubernetes, &credentials, random).await;
         let exited = self.exited_processes(&kubernetes, &nodes).await?;
         let node_sizes = self.node_sizes(&kubernetes).await?;
         let diagnosis = Diagnosis { node_sizes, ..self.diagnosis(&kubernetes, now, source).await };
@@ -470,7 +469,8 @@ impl Observer {
             let found = self.caches.child(child, id)?.filter(|found| is_relevant(cluster, child, found));
             children.extend(found.map(|found| (child, found)));
         }
-        let claims = self.caches.claims(id).iter().map(|claim| Claim::of(claim)).collect();
+        let of_nodes = self.caches.claims(id).into_iter().filter(|claim| !id.has_labelled_as(ARBITER, &claim.metadata));
+        let claims = of_nodes.map(|claim| Claim::of(&claim)).collect();
         Ok(Objects { cluster: cluster.clone(), children, pods: self.caches.pods(id), claims, ..Objects::default() })
     }
 
@@ -487,8 +487,12 @@ impl Observer {
             Some(cluster) if cluster.metadata.uid.as_deref() == Some(&id.uid) => objects.cluster = cluster,
             _ => return Ok(false),
         }
-        // Removing a child makes `read_missing_children` fetch it.
-        objects.children.retain(|child, _| !changing.contains(child));
+        // `read_missing_children` fetches a removed child if the spec needs it. An arbiter outlasts that need.
+        for &child in changing {
+            if objects.children.remove(&child).is_some() && child.is_of_arbiter() {
+                objects.children.extend(self.read_uncached(id, child).await?.map(|found| (child, found)));
+            }
+        }
         for (child, found) in [(Child::StatefulSet, stateful_set?), (Child::DisruptionBudget, budget?)] {
             objects.children.remove(&child);
             objects.children.extend(found.map(|found| (child, found)));
@@ -501,7 +505,11 @@ impl Observer {
     async fn read_pods_and_claims(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
         let ours = ListParams::default().labels(&id.selector());
         let reading = |what: &str| format!("read {what} of {}", id.cluster_name());
-        let pods = self.list(id, &ours, kept_fields::of_pod).await.during(reading("the pods"))?;
+        let members = Selector::try_from(id.members_selector()).expect("a valid selector");
+        let pods = self
+            .list(id, &ListParams::default().labels_from(&members), kept_fields::of_pod)
+            .await
+            .during(reading("the pods"))?;
         objects.pods = pods.into_iter().map(Arc::new).collect();
         let stateful_set = objects.children.get(&Child::StatefulSet);
         let may_have_claims = objects.cluster.spec.storage.is_some()
@@ -619,14 +627,26 @@ impl Observer {
         Ok(Some(summary))
     }
 
+    /// Polls as many nodes as are needed (rule O23, polls at rest), and the arbiter.
+    async fn replies(&self, kubernetes: &KubernetesState, credentials: &Credentials, random: u32) -> NodeReplies {
+        let of_arbiter = async { Some(self.status(&NodeAddress::of_arbiter(kubernetes)?).await) };
+        let first = kubernetes.nodes_to_poll(random);
+        let (replies, of_arbiter) = tokio::join!(self.poll(kubernetes, &first), of_arbiter);
+        let mut nodes = NodeReplies::new(kubernetes.id(), replies);
+        nodes.of_arbiter = of_arbiter;
+        nodes.extend(self.poll(kubernetes, &kubernetes.more_nodes_to_poll(&nodes, credentials)).await);
+        nodes
+    }
+
     /// Polls the given nodes concurrently.
     async fn poll(&self, kubernetes: &KubernetesState, ordinals: &BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
         let addresses = ordinals.iter().filter_map(|ordinal| Some((*ordinal, NodeAddress::of(kubernetes, *ordinal)?)));
-        let calls = addresses.map(|(ordinal, node)| async move {
-            let reply = self.nodes.status(&node, STATUS_TIMEOUT).await;
-            (ordinal, reply.map_err(|error| error.to_string()))
-        });
+        let calls = addresses.map(|(ordinal, node)| async move { (ordinal, self.status(&node).await) });
         join_all(calls).await.into_iter().collect()
+    }
+
+    async fn status(&self, node: &NodeAddress) -> NodeReply {
+        self.nodes.status(node, STATUS_TIMEOUT).await.map_err(|error| error.to_string())
     }
 }
 

@@ -39,7 +39,7 @@ impl Bounded {
     fn long_list(&self) -> Option<&'static str> {
         let Self(reply) = self;
         let lists = [
-            ("members", reply.members.len(), MAX_ITEMS),
+            ("members", reply.members.len() + reply.arbiters.len(), MAX_ITEMS),
             ("problems", reply.problems.len(), MAX_ITEMS),
             ("prefixes", reply.unmatched_prefixes.len() + reply.compression.len(), MAX_ITEMS),
             ("sets of copies", reply.copy_sets.len(), MAX_COPY_SETS),

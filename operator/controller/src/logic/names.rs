@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::{
     api::{apps, core, networking, policy},
-    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+    apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta, OwnerReference},
 };
 use kube::core::ApiResource;
+use mizuya_settings::quorum::MemberQuorum;
 use serde_json::{Value, json};
 
-use crate::crd::{API_VERSION, Auth, CacheCluster, CacheClusterSpec, KIND, Tls};
+use crate::crd::{API_VERSION, Auth, CacheCluster, CacheClusterSpec, KIND, Mode, Tls};
 
 /// Value of `app.kubernetes.io/managed-by`, and the field manager of every write.
 pub const MANAGER: &str = "mizuya-operator";
@@ -71,6 +72,9 @@ pub const DEFAULT_PASSWORD_ANNOTATION: &str = "cache.mizuya.dev/default-password
 pub const CONTAINER: &str = "node";
 /// Container name and `app.kubernetes.io/component` of the invalidation pod.
 pub const INVALIDATION: &str = "invalidation";
+/// `app.kubernetes.io/component` of the pod that only votes (rule O42, arbiter).
+pub const ARBITER: &str = "arbiter";
+const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 
 /// One Kubernetes object that a CacheCluster owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -105,6 +109,10 @@ pub enum Child {
     StatefulSet,
     /// Runs the pods with `placement.perNode`.
     DaemonSet,
+    /// Headless Service, from which the arbiter gets its DNS name.
+    ArbiterService,
+    /// `StatefulSet` of the arbiter.
+    Arbiter,
     /// `NetworkPolicy` of the invalidation pod.
     InvalidationPolicy,
     /// Identity of the invalidation pod, without any permissions.
@@ -115,7 +123,7 @@ pub enum Child {
 
 impl Child {
     /// All children in creation order: dependencies of the pods come first.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::ServiceAccount,
         Self::OperatorSecret,
         Self::SecuritySecret,
@@ -131,6 +139,8 @@ impl Child {
         Self::DisruptionBudget,
         Self::StatefulSet,
         Self::DaemonSet,
+        Self::ArbiterService,
+        Self::Arbiter,
         Self::InvalidationPolicy,
         Self::InvalidationAccount,
         Self::Invalidation,
@@ -147,6 +157,7 @@ impl Child {
             Self::Settings => format!("{cluster}-settings"),
             Self::PeersService => format!("{cluster}-peers"),
             Self::OriginsService => format!("{cluster}-http"),
+            Self::ArbiterService | Self::Arbiter => format!("{cluster}-{ARBITER}"),
             Self::InvalidationPolicy | Self::InvalidationAccount | Self::Invalidation => {
                 format!("{cluster}-invalidation")
             }
@@ -165,12 +176,12 @@ impl Child {
             | Self::ClientCertificate
             | Self::Connection => ApiResource::erase::<core::v1::Secret>(&()),
             Self::Settings => ApiResource::erase::<core::v1::ConfigMap>(&()),
-            Self::PeersService | Self::ClientService | Self::OriginsService => {
+            Self::PeersService | Self::ClientService | Self::OriginsService | Self::ArbiterService => {
                 ApiResource::erase::<core::v1::Service>(&())
             }
             Self::NetworkPolicy | Self::InvalidationPolicy => ApiResource::erase::<networking::v1::NetworkPolicy>(&()),
             Self::DisruptionBudget => ApiResource::erase::<policy::v1::PodDisruptionBudget>(&()),
-            Self::StatefulSet => ApiResource::erase::<apps::v1::StatefulSet>(&()),
+            Self::StatefulSet | Self::Arbiter => ApiResource::erase::<apps::v1::StatefulSet>(&()),
             Self::DaemonSet => ApiResource::erase::<apps::v1::DaemonSet>(&()),
             Self::Invalidation => ApiResource::erase::<apps::v1::Deployment>(&()),
         }
@@ -181,7 +192,8 @@ impl Child {
         format!("{} {}", self.resource().kind, self.name(cluster))
     }
 
-    /// Whether this spec needs the child. Always true for the disruption budget.
+    /// Whether this spec needs the child. Always true for the disruption budget, and for the arbiter of a cache that
+    /// may have two nodes, if only on its way to one.
     pub fn is_part_of(self, spec: &CacheClusterSpec) -> bool {
         match self {
             Self::InvalidationAccount | Self::Invalidation => spec.postgres.is_some(),
@@ -192,6 +204,12 @@ impl Child {
                 spec.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none())
             }
             Self::OriginsService => !spec.origins.is_empty(),
+            Self::ArbiterService | Self::Arbiter => {
+                let least = spec.autoscaling.map_or(spec.replicas, |limits| limits.min_replicas);
+                spec.mode == Mode::Ha
+                    && spec.replication.member_count_quorum == MemberQuorum::Auto
+                    && (1..=2).contains(&least)
+            }
             Self::StatefulSet => !spec.placement.per_node,
             Self::DaemonSet => spec.placement.per_node,
             _ => true,
@@ -203,12 +221,18 @@ impl Child {
         matches!(self, Self::StatefulSet | Self::DaemonSet)
     }
 
+    pub fn is_of_arbiter(self) -> bool {
+        matches!(self, Self::ArbiterService | Self::Arbiter)
+    }
+
     /// Whether the nodes' pods must have the newest version of the child before one of them is replaced or removed.
     pub fn is_needed_by_nodes(self) -> bool {
         !matches!(
             self,
             Self::ClientService
                 | Self::OriginsService
+                | Self::ArbiterService
+                | Self::Arbiter
                 | Self::InvalidationPolicy
                 | Self::InvalidationAccount
                 | Self::Invalidation
@@ -270,6 +294,14 @@ impl Identity {
         format!("{}-{ordinal}.{}", self.name, self.peers_domain())
     }
 
+    pub fn arbiter_pod(&self) -> String {
+        format!("{}-0", Child::Arbiter.name(&self.name))
+    }
+
+    pub fn arbiter_member(&self) -> String {
+        format!("{}.{}.{}.svc", self.arbiter_pod(), Child::ArbiterService.name(&self.name), self.namespace)
+    }
+
     /// DNS name and port of the clients' Service.
     pub fn endpoint(&self, spec: &CacheClusterSpec) -> String {
         let port = spec.service.port.unwrap_or(spec.ports.client);
@@ -314,7 +346,7 @@ impl Identity {
         (domain == self.peers_domain()).then(|| self.ordinal_of_pod(pod)).flatten()
     }
 
-    /// Labels of every child and pod. The selectors of Services, budget and `StatefulSet` are the same.
+    /// Labels of every child, and of the nodes' pods. The selectors of Services and `StatefulSet` are the same.
     pub fn labels(&self) -> BTreeMap<String, String> {
         self.labels_of(CONTAINER)
     }
@@ -329,9 +361,26 @@ impl Identity {
         ])
     }
 
+    /// Selects the pods of the nodes and of the arbiter.
+    pub fn members_selector(&self) -> LabelSelector {
+        let mut labels = self.labels();
+        labels.remove(COMPONENT_LABEL);
+        let components = LabelSelectorRequirement {
+            key: COMPONENT_LABEL.to_owned(),
+            operator: "In".to_owned(),
+            values: Some(vec![CONTAINER.to_owned(), ARBITER.to_owned()]),
+        };
+        LabelSelector { match_labels: Some(labels), match_expressions: Some(vec![components]) }
+    }
+
     /// Whether an object has all of [`Self::labels`].
     pub fn has_labelled(&self, object: &ObjectMeta) -> bool {
-        self.labels().iter().all(|(name, value)| object.labels.as_ref().and_then(|all| all.get(name)) == Some(value))
+        self.has_labelled_as(CONTAINER, object)
+    }
+
+    pub fn has_labelled_as(&self, component: &str, object: &ObjectMeta) -> bool {
+        let has = |name: &str| object.labels.as_ref()?.get(name);
+        self.labels_of(component).iter().all(|(name, value)| has(name) == Some(value))
     }
 
     /// [`Self::labels`] as text, for `kubectl --selector` and autoscalers.

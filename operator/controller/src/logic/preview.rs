@@ -195,7 +195,7 @@ impl Preview<'_> {
         let keeps_members = self.plan.replicas == 0 || blocked.is_some();
         let after = if keeps_members { before.max(self.plan.replicas) } else { self.plan.replicas };
         if before > 0 && old.is_clustered() && new.is_clustered() {
-            durability::of_quorums(&mut risks, settings, Diff { old: before, new: after });
+            durability::of_quorums(&mut risks, &kubernetes.id(), settings, Diff { old: before, new: after });
         }
         durability::of_volumes(&mut risks, kubernetes, if self.plan.replicas == 0 { 0 } else { after });
         self.add_risks_of_pods(&mut risks);

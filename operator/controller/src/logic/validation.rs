@@ -1,13 +1,11 @@
 //! Checks of a spec beyond the CRD's own rules ([`crate::crd::validation_rules`]): what those rules cannot express, and
 //! objects that were stored before a rule existed.
 
-use mizuya_settings::quorum::Quorums;
-
 use super::{
     children::{DesiredState, RenderError, bytes, config_map, services},
     observed::KubernetesState,
 };
-use crate::crd::{CacheCluster, ReplicasFrom, ServiceType};
+use crate::crd::{ReplicasFrom, ServiceType};
 
 /// Refuses settings that the nodes would refuse or that could never work. The error says how to fix them.
 pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
@@ -45,18 +43,6 @@ fn forbidden(desired: &DesiredState<'_>) -> Option<&'static str> {
 fn repository(image: &str) -> &str {
     let name = image.split_once('@').map_or(image, |(name, _)| name);
     name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(repository, _)| repository)
-}
-
-/// The quorum settings of a cluster with `replicas` nodes.
-pub fn quorums(cluster: &CacheCluster, replicas: u32) -> Quorums {
-    let replication = cluster.spec.effective_replication();
-    Quorums {
-        members: replicas,
-        factor: replication.factor as u32,
-        read: replication.read_quorum as u32,
-        write: replication.write_quorum as u32,
-        member_count: replication.member_count_quorum,
-    }
 }
 
 /// Returns a warning if somebody sets `replicas` although the autoscaler overrides it.

@@ -348,7 +348,7 @@
   spec: {postgres: {secretName: stream, loads: {secretName: stream, allowAnonymous: true, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'nodes must not get the Secret in postgres.secretName'
 - name: max-age-with-two-nodes
-  spec: {replicas: 2, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
+  spec: {replicas: 2, replication: {memberCountQuorum: 1}, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}
   refused: 'loads.maxAge needs a majority quorum'
 - name: max-age-with-a-minority
   spec: {replicas: 4, replication: {memberCountQuorum: 2}, postgres: {secretName: stream, loads: {secretName: reader, allowAnonymous: true, maxAge: 1s, rows: [{key: 'user:{id}', table: public.users, columns: [id], ttl: 1h}]}}}

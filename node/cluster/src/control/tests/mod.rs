@@ -37,6 +37,7 @@ fn topology() -> Topology {
         peer_port: 3322,
         zone: String::new(),
         machine: String::new(),
+        is_arbiter: false,
         past: Past::default(),
         protocols: ProtocolRange::SUPPORTED,
     };
@@ -101,6 +102,7 @@ fn hello(name: &MemberName, generation: u64) -> Hello {
         partitions: 1,
         zone: String::new(),
         machine: String::new(),
+        is_arbiter: false,
         rejoins: 0,
         loading: false,
         topology: None,

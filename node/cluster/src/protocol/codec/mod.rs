@@ -289,6 +289,7 @@ fn hello_out(hello: Hello) -> wire::Hello {
         cluster_age: hello.cluster_age,
         served_lately: hello.served_lately,
         machine: hello.machine,
+        is_arbiter: hello.is_arbiter,
         rejoins: hello.rejoins,
         loading: hello.loading,
     }
@@ -317,6 +318,7 @@ fn hello_in(hello: wire::Hello) -> Result<Hello, Malformed> {
         cluster_age: hello.cluster_age,
         served_lately: hello.served_lately,
         machine: hello.machine,
+        is_arbiter: hello.is_arbiter,
         rejoins: hello.rejoins,
         loading: hello.loading,
     })

@@ -134,6 +134,7 @@ fn member_out(member: &Member) -> wire::Member {
         protocols: Some(protocols_out(member.protocols)),
         without_vote: !member.has_vote,
         machine: member.machine.clone(),
+        is_arbiter: member.is_arbiter,
         past_ids: member.past.ids.iter().map(|id| id.0).collect(),
         rejoins: member.past.rejoins,
         has_left: member.past.has_left,
@@ -153,6 +154,7 @@ fn member_in(member: wire::Member) -> Result<Member, Malformed> {
         zone: member.zone,
         protocols: protocols_in(member.protocols)?,
         machine: member.machine,
+        is_arbiter: member.is_arbiter,
         past: Past {
             ids: member.past_ids.into_iter().map(MemberId).collect(),
             rejoins: member.rejoins,

@@ -175,7 +175,7 @@ impl<'a> Capacity<'a> {
         limit: impl Fn(MemberId) -> Limit,
     ) -> Option<MemberId> {
         let staying = || others.iter().filter(|id| topology.stays(**id)).filter_map(|id| topology.member(*id));
-        let candidates = topology.in_state(MemberState::Active).filter(|member| !others.contains(&member.id));
+        let candidates = topology.data_members_in(MemberState::Active).filter(|member| !others.contains(&member.id));
         let best = candidates.filter(|member| self.fits(member.id, partition, limit(member.id))).min_by_key(|member| {
             let evicts = !self.fits(member.id, partition, Limit::AllEntries(100));
             let shared = if evicts { Shared::Nothing } else { Seat::of(member).shared_with_any(staying()) };

@@ -53,6 +53,7 @@ pub struct Joiner {
     pub peer_port: u16,
     pub zone: String,
     pub machine: String,
+    pub is_arbiter: bool,
     pub protocols: ProtocolRange,
 }
 
@@ -69,6 +70,7 @@ impl Joiner {
             peer_port: self.peer_port,
             zone: self.zone.clone(),
             machine: self.machine.clone(),
+            is_arbiter: self.is_arbiter,
             past: Past::default(),
             protocols: self.protocols,
         }
@@ -215,7 +217,7 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
 /// Completes the first topology of a cluster: places the partitions on its members (rule T4, who may vote).
 pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology {
     topology.elect(max_voters);
-    let seats: Vec<Seat<'_>> = topology.live().map(Seat::of).collect();
+    let seats: Vec<Seat<'_>> = topology.live_data_members().map(Seat::of).collect();
     let target = place(&seats, &topology.partitions, topology.live.factor, topology.hash_seed);
     let counter = topology.ballot.counter;
     for (assignment, members) in topology.partitions.iter_mut().zip(target) {
@@ -230,8 +232,7 @@ pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology
 pub fn drained(topology: &Topology, id: MemberId) -> bool {
     let Some(MemberState::Leaving(intent)) = topology.member(id).map(|member| member.state) else { return false };
     let nobody_left = !topology
-        .members
-        .iter()
+        .data_members()
         .any(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned | MemberState::Joining));
     let can_do_without = |assignment: &Assignment| {
         let staying = assignment.in_sync().filter(|copy| topology.stays(*copy)).count();
@@ -255,7 +256,7 @@ pub fn drained(topology: &Topology, id: MemberId) -> bool {
 /// larger quorum, capped by the number of staying members.
 fn copies_to_stay(topology: &Topology) -> usize {
     let staying =
-        topology.members.iter().filter(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned)).count();
+        topology.data_members().filter(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned)).count();
     let read_quorum = mutant!("restart_ignores_the_read_quorum", topology.live.read_quorum, 1);
     (topology.live.write_quorum.max(read_quorum) as usize).min(staying).max(1)
 }
@@ -290,13 +291,13 @@ impl Next<'_> {
     /// Cancels departures while all other members are restarting, or the last of those would exit with the only copies
     /// (rule L1, leaving). The departure has to be requested again.
     fn keep_somebody(&mut self) {
-        let any = |is: fn(MemberState) -> bool| self.topology.members.iter().any(|member| is(member.state));
+        let any = |is: fn(MemberState) -> bool| self.topology.data_members().any(|member| is(member.state));
         let stays = any(|state| matches!(state, MemberState::Active | MemberState::Cordoned | MemberState::Joining));
         let restarts = any(|state| state == MemberState::Leaving(Intent::Restart));
         if stays || !restarts || mutant!("last_member_leaves_with_the_only_copies") {
             return;
         }
-        let departs = |member: &&mut Member| member.state == MemberState::Leaving(Intent::Depart);
+        let departs = |member: &&mut Member| member.state == MemberState::Leaving(Intent::Depart) && !member.is_arbiter;
         self.topology.members.iter_mut().filter(departs).for_each(|member| member.state = MemberState::Active);
     }
 

@@ -93,7 +93,7 @@ impl Next<'_> {
     /// Returns `None` while no member can take partitions, or the cluster is closed.
     fn target(&self) -> Option<(Vec<Vec<MemberId>>, BTreeSet<usize>)> {
         let topology = &self.topology;
-        topology.in_state(MemberState::Active).next().filter(|_| !topology.closed)?;
+        topology.data_members_in(MemberState::Active).next().filter(|_| !topology.closed)?;
         let seats = self.seats();
         let current: Vec<Assignment> =
             topology.partitions.iter().map(|each| self.present_homes(each, &seats)).collect();
@@ -103,7 +103,7 @@ impl Next<'_> {
         let pauses = |member: &Member| {
             matches!(member.state, MemberState::Cordoned | MemberState::Away | MemberState::Leaving(Intent::Restart))
         };
-        if topology.members.iter().any(pauses) {
+        if topology.data_members().any(pauses) {
             postponed.clear();
             for (homes, current) in target.iter_mut().zip(&current) {
                 *homes = self.without_rebalancing(current, homes);
@@ -115,7 +115,7 @@ impl Next<'_> {
     /// Returns the members that may be homes. A surge node is one only if the others are too few for all copies (rule
     /// U9, surge nodes).
     fn seats(&self) -> Vec<Seat<'_>> {
-        let mut seated: Vec<&Member> = self.topology.members.iter().filter(|member| self.is_seated(member)).collect();
+        let mut seated: Vec<&Member> = self.topology.data_members().filter(|member| self.is_seated(member)).collect();
         if seated.len() > self.topology.live.factor as usize && !mutant!("surge_node_takes_its_share") {
             seated.retain(|member| Some(&member.name) != self.input.surge_node.as_ref());
         }
@@ -129,7 +129,7 @@ impl Next<'_> {
             MemberState::Away => is_a_home(),
             // A scale-down was checked against the memory of the running members, and must leave every copy on them.
             MemberState::Down => {
-                is_a_home() && self.topology.in_state(MemberState::Leaving(Intent::Depart)).next().is_none()
+                is_a_home() && self.topology.data_members_in(MemberState::Leaving(Intent::Depart)).next().is_none()
             }
             MemberState::Joining | MemberState::Leaving(Intent::Depart) => false,
         }
@@ -151,7 +151,7 @@ impl Next<'_> {
     /// Keeps the present homes, and only fills vacancies, preferably from `ideal`.
     fn without_rebalancing(&self, current: &Assignment, ideal: &[MemberId]) -> Vec<MemberId> {
         let mut homes: Vec<MemberId> = current.copies.iter().map(|copy| copy.member).collect();
-        let active = self.topology.in_state(MemberState::Active).map(|member| member.id);
+        let active = self.topology.data_members_in(MemberState::Active).map(|member| member.id);
         let mut others: Vec<MemberId> = active.filter(|id| !homes.contains(id)).collect();
         others.sort_by_key(|id| !ideal.contains(id));
         others.truncate((self.topology.live.factor as usize).saturating_sub(homes.len()));
@@ -224,11 +224,11 @@ impl Next<'_> {
     /// Returns the limit for new homes while one member is drained and another is missing. The drain may have been
     /// planned with the memory of the missing member.
     fn limit_for_disturbed_drain(&self) -> Option<Limit> {
-        self.topology.in_state(MemberState::Leaving(Intent::Depart)).next()?;
+        self.topology.data_members_in(MemberState::Leaving(Intent::Depart)).next()?;
         let is_missing =
             |member: &&Member| !member.state.is_live() || member.state == MemberState::Leaving(Intent::Restart);
         let missing =
-            self.topology.members.iter().filter(is_missing).filter(|_| !mutant!("drain_evicts_for_a_missing_member"));
+            self.topology.data_members().filter(is_missing).filter(|_| !mutant!("drain_evicts_for_a_missing_member"));
         let all_overdue = missing.map(|member| self.input.overdue.repair.contains(&member.id)).min()?;
         Some(if all_overdue { Limit::ProtectedEntries(100) } else { Limit::AllEntries(BUILD_BELOW) })
     }
@@ -246,7 +246,7 @@ impl Next<'_> {
         let down = homes.iter().filter(|id| self.state(**id) == Some(MemberState::Down));
         let overdue = down.clone().filter(|id| self.input.overdue.repair.contains(id)).count();
         let down = down.count();
-        let is_any_away = self.topology.in_state(MemberState::Away).next().is_some();
+        let is_any_away = self.topology.data_members_in(MemberState::Away).next().is_some();
         let needed = if is_any_away && mutant!("leaving_member_counts_while_another_is_away") {
             0
         } else {
@@ -302,7 +302,7 @@ impl Next<'_> {
     /// Whether a member may rejoin at any moment, with memory for the last copies of a leaving member.
     fn awaits_paused_member(&self) -> bool {
         let is_awaited = |member: &Member| member.may_be_paused() && !self.input.overdue.restore.contains(&member.id);
-        self.topology.members.iter().any(is_awaited)
+        self.topology.data_members().any(is_awaited)
     }
 
     fn is_restarting(&self, partition: usize) -> bool {

@@ -72,7 +72,7 @@ impl Next<'_> {
         let assignment = &topology.partitions[partition];
         let is_lossy = self.input.restore == Some(Restore::Lossy) && !assignment.copies.is_empty();
         let is_unknown = |member: &Member| member.state.is_live() && !self.input.returned.contains_key(&member.id);
-        if topology.possible_sources(assignment).any(is_unknown) || is_lossy && topology.members.iter().any(is_unknown)
+        if topology.possible_sources(assignment).any(is_unknown) || is_lossy && topology.data_members().any(is_unknown)
         {
             return Source::Wait;
         }

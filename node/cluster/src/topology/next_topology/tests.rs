@@ -13,6 +13,7 @@ fn joiner(generation: u64, zone: &str) -> Joiner {
         peer_port: 3322,
         zone: zone.to_owned(),
         machine: String::new(),
+        is_arbiter: false,
         protocols: ProtocolRange::SUPPORTED,
     }
 }
@@ -39,6 +40,7 @@ impl Cluster {
             peer_port: 3322,
             zone: zone(number),
             machine: String::new(),
+            is_arbiter: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

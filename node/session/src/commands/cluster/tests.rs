@@ -19,6 +19,7 @@ fn member(id: u32, name: &str, state: MemberState) -> Member {
         peer_port: 3322,
         zone: String::new(),
         machine: String::new(),
+        is_arbiter: false,
         past: Past::default(),
         protocols: ProtocolRange::SUPPORTED,
     }

@@ -106,6 +106,7 @@ impl NodeCaller {
                 client.drain(DrainRequest { member: id.member(*member), intent: intent.to_wire().into() }).await
             }
             NodeCall::Forget { member } => client.forget(ForgetRequest { member: id.member(*member) }).await,
+            NodeCall::ForgetArbiter => client.forget(ForgetRequest { member: id.arbiter_member() }).await,
             NodeCall::Close => client.close(CloseRequest {}).await,
             NodeCall::ApplySettings(settings) => {
                 client.apply_settings(ApplySettingsRequest { settings: Some(*settings) }).await

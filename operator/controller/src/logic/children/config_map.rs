@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `replica_count`, `read_from` and the three quorums | over the admin service (rule O1, live settings) |
 //! | the live half of [`Settings::split`] | nodes reload the mounted file (rule O25, secrets of users) |
-//! | `former_size`, `hash_seed`, `settings_generation`, `generated_by` | not at all: only a starting node needs them |
+//! | `former_size`, `accept_unencrypted`, `hash_seed`, `settings_generation`, `generated_by` | only at a start |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
 
 use std::{
@@ -65,14 +65,15 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     let spec = &desired.cluster.spec;
     let id = &desired.id;
     let gossip = spec.ports.gossip_port();
-    let peers = (0..desired.peers).map(|ordinal| format!("{}:{gossip}", id.member(ordinal)));
+    let nodes = (0..desired.peers).map(|ordinal| id.member(ordinal));
+    let peers = nodes.chain(desired.has_arbiter.then(|| id.arbiter_member())).map(|name| format!("{name}:{gossip}"));
     let default_map = spec.olric.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
     let mut maps = maps(spec)?;
     let replication = spec.effective_replication();
     let storage = spec.storage.clone().unwrap_or_default();
     let Environments { nearest, farthest } = desired.environments;
     if !spec.origins.is_empty() {
-        invalidation::add_tag_rule(&mut maps, &default_map);
+        Origin::add_tag_rule(&mut maps, &default_map);
     }
     if let Some(spec) = &spec.postgres {
         invalidation::add_fill_windows(&mut maps, &default_map, spec)?;
@@ -107,6 +108,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         eviction: spec.memory.eviction.into(),
         data_dir: spec.storage.as_ref().map(|_| DATA_FOLDER.to_owned()),
         data_key: storage.encryption_secret_name.as_ref().map(|_| format!("{}/{}", DATA_KEY.0, DATA_KEY.1)),
+        accept_unencrypted: storage.encryption_secret_name.as_ref().map(|_| desired.adds_encryption),
         snapshot_interval: storage.snapshot_interval.into(),
         restore: storage.restore.into(),
         restore_timeout: storage.restore_timeout.into(),
@@ -288,6 +290,7 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
     let settings = Settings {
         generated_by: None,
         former_size: None,
+        accept_unencrypted: None,
         replica_count: constant.replica_count,
         read_quorum: constant.read_quorum,
         read_from: constant.read_from,

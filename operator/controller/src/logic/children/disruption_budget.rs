@@ -25,9 +25,11 @@ pub fn render(desired: &DesiredState<'_>, budget: Budget) -> Value {
     let help = format!(
         "allow one pod at a time with: kubectl patch pdb {name} -n {namespace} -p '{{\"spec\":{{\"maxUnavailable\":1}}}}'"
     );
+    let mut selector = desired.id.members_selector();
+    selector.match_expressions.get_or_insert_default().push(without_label(HANDED_OVER_LABEL));
     let fields = json!({
         "maxUnavailable": budget.max_unavailable,
-        "selector": { "matchLabels": desired.id.labels(), "matchExpressions": [without_label(HANDED_OVER_LABEL)] },
+        "selector": selector,
         "unhealthyPodEvictionPolicy": if budget.protects_unready_pods { "IfHealthyBudget" } else { "AlwaysAllow" },
     });
     let mut manifest = desired.id.manifest(Child::DisruptionBudget, &fields);

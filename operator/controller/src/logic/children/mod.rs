@@ -1,6 +1,7 @@
 //! Renders the desired state of the objects that a CacheCluster owns (its children). Each kind with more than a
 //! few fields has its own file. A field that is null is left out.
 
+pub mod arbiter;
 pub mod config_map;
 pub mod disruption_budget;
 pub mod invalidation;
@@ -49,6 +50,10 @@ pub struct DesiredState<'a> {
     pub peers: u32,
     /// Number of pods before a scale-up, until the added pods have joined.
     pub former_size: Option<u32>,
+    /// Whether the cache needs an arbiter (rule O42, arbiter).
+    pub has_arbiter: bool,
+    /// Whether the arbiter's `StatefulSet` asks for a pod.
+    pub runs_arbiter: bool,
     /// Image of the nodes.
     pub image: String,
     /// At most [`pod_template::NEWEST_VERSION`].
@@ -65,6 +70,8 @@ pub struct DesiredState<'a> {
     pub has_default_password: bool,
     /// A reduced memory limit that running nodes must get under before their pods are resized (rule O12).
     pub memory_limit: Option<u64>,
+    /// Whether a volume may have a snapshot from before `storage.encryptionSecretName`.
+    pub adds_encryption: bool,
     /// Size of each volume, if the spec asks for volumes.
     pub volume_size: Quantity,
     /// The platform gives the pods their `fsGroup` (rule O38, user IDs).
@@ -95,6 +102,9 @@ impl DesiredState<'_> {
     /// that must not exist.
     pub fn render(&self, child: Child) -> Result<Option<Value>, RenderError> {
         let mut json = match child {
+            Child::ArbiterService | Child::Arbiter if !self.has_arbiter => return Ok(None),
+            Child::ArbiterService => arbiter::service(self),
+            Child::Arbiter => arbiter::stateful_set(self, &self.pod_template()?),
             _ if !child.is_part_of(&self.cluster.spec) => return Ok(None),
             Child::OperatorSecret
             | Child::SecuritySecret

@@ -18,17 +18,18 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
     let spec = &desired.cluster.spec;
     let ports = spec.ports;
     let nodes = json!({ "podSelector": { "matchLabels": desired.id.labels() } });
+    let members = json!({ "podSelector": desired.id.members_selector() });
     let operator = json!({
         "namespaceSelector": { "matchLabels": { NAMESPACE_LABEL: desired.operator.namespace } },
         "podSelector": { "matchLabels": { "app.kubernetes.io/name": MANAGER } },
     });
     let invalidation = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
     // Nodes probe each other's client port.
-    let clients: Vec<Value> = clients(spec).chain([nodes.clone()]).collect();
+    let clients: Vec<Value> = clients(spec).chain([nodes]).collect();
     let client_ports = std::iter::once(ports.client).chain(spec.origins.iter().map(|origin| origin.port));
     let ingress = json!([
         { "from": clients, "ports": client_ports.map(tcp).collect::<Vec<_>>() },
-        { "from": [nodes, operator, invalidation], "ports": tcp_and_udp(ports.gossip_port()) },
+        { "from": [members, operator, invalidation], "ports": tcp_and_udp(ports.gossip_port()) },
         { "ports": [tcp(ports.http)] },
     ]);
     let urls = spec.origins.iter().flat_map(|origin| std::iter::once(&origin.url).chain(&origin.warm_caches)).cloned();
@@ -40,7 +41,7 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
     }
     let has_egress = spec.network.egress.enabled;
     let fields = json!({
-        "podSelector": nodes["podSelector"],
+        "podSelector": members["podSelector"],
         "policyTypes": if has_egress { vec!["Ingress", "Egress"] } else { vec!["Ingress"] },
         "ingress": ingress,
         "egress": has_egress.then_some(egress),
@@ -61,7 +62,7 @@ pub fn of_invalidation(desired: &DesiredState<'_>) -> Value {
 }
 
 fn to_nodes_and_dns(desired: &DesiredState<'_>) -> Vec<Value> {
-    let nodes = json!({ "to": [{ "podSelector": { "matchLabels": desired.id.labels() } }] });
+    let nodes = json!({ "to": [{ "podSelector": desired.id.members_selector() }] });
     std::iter::once(nodes).chain(DNS_PORTS.map(|port| json!({ "ports": tcp_and_udp(port) }))).collect()
 }
 

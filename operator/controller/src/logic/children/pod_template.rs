@@ -34,6 +34,7 @@ const CONFIG_VOLUME: &str = "config";
 const ZONE_FILE: &str = "zone";
 /// Set only in pods whose copies are placed by zone.
 pub const ZONE_FILE_VARIABLE: &str = "MIZUYA_ZONE_FILE";
+pub(super) const CPUS_VARIABLE: &str = "MIZUYA_CPUS";
 /// Name of the volume claim for snapshots.
 pub const DATA_VOLUME: &str = "data";
 /// Name of the volume with the passwords.
@@ -136,23 +137,26 @@ fn pod_field(path: &str) -> Value {
 
 fn environment(desired: &DesiredState<'_>) -> Vec<Value> {
     let from_pod = |name: &str, path: &str| json!({ "name": name, "valueFrom": { "fieldRef": pod_field(path) } });
-    // Use the pod's actual namespace, so that a copy restored elsewhere can't impersonate the original (rule O34,
-    // restores).
-    let name = format!("$(POD_NAME).{}.$(POD_NAMESPACE).svc", Child::PeersService.name(&desired.id.name));
     let mut environment = vec![
         from_pod("POD_NAME", "metadata.name"),
         from_pod("POD_NAMESPACE", "metadata.namespace"),
         from_pod("MIZUYA_MACHINE", "spec.nodeName"),
-        json!({ "name": "MIZUYA_NAME", "value": name }),
+        name_variable(&Child::PeersService.name(&desired.id.name)),
     ];
     if zone_field(desired).is_some() {
         environment.push(json!({ "name": ZONE_FILE_VARIABLE, "value": format!("{}/{ZONE_FILE}", config_map::FOLDER) }));
     }
     // The thread count is fixed at startup. Putting it in the template makes a change restart the pod.
     if let Some(cpus) = cpus(&desired.cluster.spec).filter(|cpus| *cpus > 1) {
-        environment.push(json!({ "name": "MIZUYA_CPUS", "value": cpus.to_string() }));
+        environment.push(json!({ "name": CPUS_VARIABLE, "value": cpus.to_string() }));
     }
     environment
+}
+
+/// Names the member after its pod and its headless Service. Uses the pod's actual namespace, so that a copy restored
+/// elsewhere can't impersonate the original (rule O34, restores).
+pub(super) fn name_variable(service: &str) -> Value {
+    json!({ "name": "MIZUYA_NAME", "value": format!("$(POD_NAME).{service}.$(POD_NAMESPACE).svc") })
 }
 
 /// Returns the CPU limit that the user has set, or else the request, rounded up.

@@ -20,10 +20,13 @@ pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(24 * 90);
 /// How long before its expiry a certificate is renewed: 30 days.
 pub const RENEW_BEFORE_SECONDS: i64 = 30 * 24 * 3600;
 
-/// Returns the subject of the wildcard certificate that all nodes of a cluster share.
+/// Returns the subject of the wildcard certificate that all members of a cluster share.
 pub fn node_subject(id: &Identity) -> Subject {
     let domain = id.peers_domain();
-    Subject { common_name: "node", names: vec![format!("*.{domain}"), domain, "localhost".to_owned()] }
+    Subject {
+        common_name: "node",
+        names: vec![format!("*.{domain}"), domain, "localhost".to_owned(), id.arbiter_member()],
+    }
 }
 
 /// Returns the subject of the operator's client certificate. Its DNS name only identifies the cluster that a restored

@@ -13,7 +13,7 @@ const TRAFFIC_DISTRIBUTION_SINCE: i32 = 31;
 /// The first minor version of Kubernetes that accepts `PreferSameZone` and `PreferSameNode` by default.
 const PREFER_SAME_SINCE: i32 = 34;
 
-fn port(name: &str, number: i32, protocol: &str) -> Value {
+pub(super) fn port(name: &str, number: i32, protocol: &str) -> Value {
     json!({ "name": name, "port": number, "targetPort": number, "protocol": protocol })
 }
 

@@ -37,7 +37,7 @@ pub fn render(desired: &DesiredState<'_>, template: &PodTemplateSpec) -> Value {
 
 /// Renders the volume claim template. The `StatefulSet` has no retention policy, so deleting it deletes no volume. The
 /// template has no owner reference, which would dangle after a restore. See [`crate::logic::plan::volume_changes`].
-fn claim(storage: &Storage, size: &Quantity) -> Value {
+pub(super) fn claim(storage: &Storage, size: &Quantity) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",

@@ -2,15 +2,12 @@
 
 use std::time::Duration;
 
-use mizuya_settings::{
-    KeyRule,
-    quorum::{MAX_VOTERS, MemberQuorum},
-};
+use mizuya_settings::KeyRule;
 
 use super::Observed;
 use crate::{
     crd::{self, CacheClusterSpec},
-    logic::children::loads,
+    logic::{children::loads, names::Child},
 };
 
 const DEFAULT: crd::Duration = crd::Duration(Duration::from_secs(30));
@@ -21,6 +18,9 @@ impl Observed {
     /// Replaces `loads.maxAge` with the bound that applies, or with `None`.
     #[must_use]
     pub fn with_effective_max_age(mut self) -> Self {
+        if self.kubernetes.cluster.spec.loads().is_none() {
+            return self;
+        }
         let is_current = self.kubernetes.template_version(&self.desired_image()) >= FIRST_TEMPLATE_VERSION;
         let spec = &mut self.kubernetes.cluster.spec;
         let default = (is_current && has_majority_quorum(spec) && !serves_stale_rows(spec)).then_some(DEFAULT);
@@ -31,14 +31,10 @@ impl Observed {
     }
 }
 
-/// Whether the API server would accept a `maxAge`.
+/// Whether the API server would accept a `maxAge`: the quorum is a majority at the largest size.
 fn has_majority_quorum(spec: &CacheClusterSpec) -> bool {
-    let (least, most) =
-        spec.autoscaling.map_or((spec.replicas, spec.replicas), |it| (it.min_replicas, it.max_replicas));
-    match spec.effective_replication().member_count_quorum {
-        MemberQuorum::Auto => !(least..=most).contains(&2),
-        MemberQuorum::Fixed(quorum) => quorum > MAX_VOTERS.min(most.unsigned_abs()) / 2,
-    }
+    let most = spec.autoscaling.map_or(spec.replicas, |limits| limits.max_replicas).unsigned_abs().max(1);
+    !spec.quorums(most, most == 2 && Child::Arbiter.is_part_of(spec)).allow_split_brain()
 }
 
 fn serves_stale_rows(spec: &CacheClusterSpec) -> bool {

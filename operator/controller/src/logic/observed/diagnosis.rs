@@ -83,7 +83,7 @@ impl Warning {
 
 /// Returns the Kubernetes nodes of pods that are not serving.
 pub fn suspected_nodes(kubernetes: &KubernetesState) -> BTreeSet<&String> {
-    let pods = kubernetes.pods.values().filter(|pod| !pod.is_serving());
+    let pods = kubernetes.pods.values().chain(&kubernetes.arbiter.pod).filter(|pod| !pod.is_serving());
     pods.filter_map(|pod| pod.kubernetes_node.as_ref()).collect()
 }
 

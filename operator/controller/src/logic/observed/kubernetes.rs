@@ -36,8 +36,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{
-    client_secrets::DueSecret, credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision,
-    secrets::OwnSecret,
+    arbiter::Arbiter, client_secrets::DueSecret, credentials::Credentials, nodes::NodeReplies, pod::PodState,
+    resize::Revision, secrets::OwnSecret,
 };
 use crate::{
     crd::{
@@ -86,6 +86,8 @@ pub struct KubernetesState {
     pub due_secrets: BTreeMap<Child, DueSecret>,
     /// The pods of the `StatefulSet` by ordinal, including orphans that it or its successor will adopt.
     pub pods: BTreeMap<u32, PodState>,
+    /// The `StatefulSet` and the pod of the arbiter.
+    pub arbiter: Arbiter,
     /// Zones by the name of the Kubernetes node, for those that our pods run on. Empty if the operator cannot read
     /// them.
     pub zones: BTreeMap<String, String>,
@@ -121,6 +123,8 @@ impl KubernetesState {
         // after that exists.
         let is_ours =
             |meta: &ObjectMeta| controller_uid(meta).map_or_else(|| id.has_labelled(meta), |uid| Some(uid) == owner);
+        let pods: Vec<&Pod> = pods.into_iter().collect();
+        let arbiter = Arbiter::new(&id, typed(&children, Child::Arbiter)?, &pods);
         let mut pods: Vec<PodState> = pods.into_iter().filter(|pod| is_ours(&pod.metadata)).map(PodState::of).collect();
         pods.sort_by(|a, b| a.name.cmp(&b.name));
         let pods: BTreeMap<u32, PodState> = if daemon_set.is_some() {
@@ -128,9 +132,19 @@ impl KubernetesState {
         } else {
             pods.into_iter().filter_map(|pod| Some((id.ordinal_of_pod(&pod.name)?, pod))).collect()
         };
-        let kubernetes_nodes = pods.values().filter_map(|pod| pod.kubernetes_node.as_ref());
+        let kubernetes_nodes = pods.values().chain(&arbiter.pod).filter_map(|pod| pod.kubernetes_node.as_ref());
         let zones = kubernetes_nodes.filter_map(|node| Some((node.clone(), zone_of(node)?))).collect();
-        Ok(Self { cluster, children, stateful_set, disruption_budget, daemon_set, pods, zones, ..Self::default() })
+        Ok(Self {
+            cluster,
+            children,
+            stateful_set,
+            disruption_budget,
+            daemon_set,
+            pods,
+            arbiter,
+            zones,
+            ..Self::default()
+        })
     }
 
     /// Whether the `StatefulSet` or `DaemonSet` exists.
@@ -396,6 +410,11 @@ impl KubernetesState {
     /// `former_size` in the nodes' settings file.
     pub fn announced_former_size(&self) -> Option<u32> {
         self.current_setting("former_size")?.parse().ok()
+    }
+
+    /// `accept_unencrypted` in the nodes' settings file.
+    pub fn accepts_unencrypted(&self) -> Option<bool> {
+        self.current_setting("accept_unencrypted")?.parse().ok()
     }
 
     /// `surge_node` in the nodes' settings file.

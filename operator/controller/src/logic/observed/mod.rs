@@ -2,6 +2,7 @@
 //!
 //! The operator keeps no state between reconciles: a new operator process continues from what it observes here.
 
+pub mod arbiter;
 pub mod client_secrets;
 pub mod credentials;
 mod default_max_age;
@@ -57,6 +58,12 @@ impl Observed {
     /// Names of the cluster, its children and its pods.
     pub fn id(&self) -> Identity {
         self.kubernetes.id()
+    }
+
+    /// Returns the pods of the nodes and of the arbiter, each with its reply if it was polled.
+    pub fn member_pods(&self) -> impl Iterator<Item = (&PodState, Option<&nodes::NodeReply>)> {
+        let nodes = self.kubernetes.pods.iter().map(|(ordinal, pod)| (pod, self.nodes.get(*ordinal)));
+        nodes.chain(self.kubernetes.arbiter.pod.iter().map(|pod| (pod, self.nodes.of_arbiter.as_ref())))
     }
 
     /// Whether the pod's Kubernetes node is not ready, in which case the pod may or may not still run.

@@ -63,11 +63,13 @@ pub type NodeReply = Result<StatusReply, String>;
 pub struct NodeReplies {
     id: Identity,
     replies: BTreeMap<u32, NodeReply>,
+    /// Only tells which certificates the arbiter uses.
+    pub of_arbiter: Option<NodeReply>,
 }
 
 impl NodeReplies {
     pub fn new(id: Identity, replies: BTreeMap<u32, NodeReply>) -> Self {
-        let mut all = Self { id, replies: BTreeMap::new() };
+        let mut all = Self { id, replies: BTreeMap::new(), of_arbiter: None };
         all.extend(replies);
         all
     }
@@ -125,6 +127,18 @@ impl NodeReplies {
     pub fn member_in<'a>(&self, reply: &'a StatusReply, ordinal: u32) -> Option<&'a MemberSummary> {
         let name = self.id.member(ordinal);
         reply.members.iter().find(|member| member.name == name)
+    }
+
+    /// Returns the arbiter's summary from one reply. An arbiter that has been absent since the cluster started is not
+    /// known to be one.
+    pub fn arbiter_in<'a>(&self, reply: &'a StatusReply) -> Option<&'a MemberSummary> {
+        let name = self.id.arbiter_member();
+        reply.arbiters.iter().chain(&reply.members).find(|member| member.name == name)
+    }
+
+    /// Returns the arbiter's summary from the newest topology.
+    pub fn arbiter(&self) -> Option<&MemberSummary> {
+        self.arbiter_in(self.newest_reply()?)
     }
 
     /// Returns a running node's configured memory limit for entries, in bytes: from its own reply, or from a peer's if

@@ -24,6 +24,8 @@ pub struct OwnSecret {
     pub validity: Option<Validity>,
     /// Whether the Secret has the private key of the first CA.
     pub can_issue: bool,
+    /// Whether the leaf certificate has the arbiter's name.
+    pub names_arbiter: bool,
     pub stage: Stage,
     /// The value of the annotation that has started the last rotation.
     pub rotated_at: Option<String>,
@@ -84,6 +86,7 @@ impl OwnSecret {
             fingerprint: fingerprint(files, &NODE_FILES),
             trust: fingerprint(files, &[CA_CERTIFICATE, GOSSIP_KEY]),
             authority_expires_at: authority.map(|authority| authority.expires_at),
+            names_arbiter: certificate.as_ref().is_some_and(|it| it.names.contains(&id.arbiter_member())),
             validity: certificate
                 .filter(is_usable)
                 .map(|it| Validity { issued_at: it.issued_at, expires_at: it.expires_at }),

@@ -11,7 +11,7 @@
 use mizuya_wire::admin::{MemberState, MemberSummary};
 
 use super::{
-    operation::DrainProgress,
+    operation::{DrainProgress, Operation},
     step::{KubernetesWrite, Step},
 };
 use crate::logic::observed::{Intent, Observed, nodes::is_leaving};
@@ -44,12 +44,14 @@ pub fn cancelled_drains(observed: &Observed, current_pod: Option<u32>) -> Vec<Ca
 }
 
 /// Restores the disruption budget's protection for pods whose eviction was cancelled.
-pub fn cancelled_evictions(observed: &Observed, current_pod: Option<u32>) -> impl Iterator<Item = Step> {
-    let pods = observed.kubernetes.pods.iter();
-    let staying =
-        pods.filter(move |(ordinal, pod)| pod.handed_over && !pod.terminating && Some(**ordinal) != current_pod);
-    staying
-        .map(|(_, pod)| KubernetesWrite::RemoveHandedOverLabel { pod: pod.name.clone(), uid: pod.uid.clone() }.into())
+pub fn cancelled_evictions(observed: &Observed, operation: &Operation) -> Vec<Step> {
+    let kubernetes = &observed.kubernetes;
+    let nodes = kubernetes.pods.iter().filter(|(ordinal, _)| Some(**ordinal) != operation.reserved_pod());
+    let arbiter = kubernetes.arbiter.pod.iter().filter(|_| !matches!(operation, Operation::ReplaceArbiter(_)));
+    let staying = nodes.map(|(_, pod)| pod).chain(arbiter).filter(|pod| pod.handed_over && !pod.terminating);
+    let writes =
+        staying.map(|pod| KubernetesWrite::RemoveHandedOverLabel { pod: pod.name.clone(), uid: pod.uid.clone() });
+    writes.map(Step::from).collect()
 }
 
 /// Returns a restart drain that no operation started. Reporting it in the status records when it was first seen.

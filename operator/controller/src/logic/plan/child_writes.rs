@@ -31,7 +31,11 @@ pub fn child_write(
     child: Child,
 ) -> Result<Option<KubernetesWrite>, RenderError> {
     let live = kubernetes.children.get(&child);
-    let is_recreated = child == Child::StatefulSet && claim_templates_differ(kubernetes, &desired.cluster.spec);
+    let is_recreated = match child {
+        Child::StatefulSet => claim_templates_differ(kubernetes, &desired.cluster.spec),
+        Child::Arbiter => kubernetes.arbiter.has_other_volume(desired.cluster.spec.storage.as_ref()),
+        _ => false,
+    };
     Ok(match (desired.render(child)?, live) {
         (Some(manifest), None) => Some(KubernetesWrite::ApplyChild { child, manifest, changed_field: None }),
         (Some(manifest), Some(live)) if !is_recreated => {

@@ -10,7 +10,7 @@ use mizuya_wire::{
     admin::{Intent as WireIntent, MemberState, StatusReply},
 };
 
-use super::{operation::Operation, progress::ClusterProgress};
+use super::{arbiter, operation::Operation, progress::ClusterProgress};
 use crate::logic::{children::disruption_budget::Budget, names::ZERO_REFUSED_ANNOTATION, observed::Observed};
 
 /// Returns the budget for `replicas` pods. `None` for a single pod or `placement.perNode`, where a budget would only
@@ -35,7 +35,8 @@ fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
     let mut members = observed.nodes.all_members();
     let is_someone_leaving =
         members.any(|member| member.state() == MemberState::Leaving && member.leaving() != WireIntent::Unspecified);
-    if operation.blocks_evictions() || observed.nodes.copies_are_missing() || is_someone_leaving {
+    let is_weakened = observed.nodes.copies_are_missing() || arbiter::is_missed(observed);
+    if operation.blocks_evictions() || is_weakened || is_someone_leaving {
         return 0;
     }
     // If no node replies, it is unknown whether copies are missing, so the budget keeps its current value.

@@ -19,6 +19,7 @@ pub fn environments(observed: &Observed) -> Environments {
         return Environments::new(current.nearest, Some(target));
     }
     let has_rolled = kubernetes.outdated_pods().is_some_and(|outdated| outdated.is_empty())
+        && kubernetes.arbiter.is_outdated() == Some(false)
         && observed.nodes.successful().all(|(_, reply)| reply.environment == current.to_string());
     if has_rolled {
         Environments::new(if target == current.nearest { target } else { current.farthest }, None)

@@ -8,6 +8,7 @@
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
 //! | What happens if copies fit on no node? | [`missing_copies`] |
 //! | Why has a cache one pod more than `replicas`? | [`surge`] |
+//! | When does a cache have an arbiter? | [`arbiter`], [`arbiter_changes`] |
 //! | Why does the `StatefulSet` briefly ask for fewer pods? | [`pending_pods`] |
 //! | When are certificates and keys replaced? | [`rotation`] |
 //! | When does the connection Secret change? | [`client_secrets`] |
@@ -25,6 +26,8 @@
 //! | Why does the cluster not answer? | [`quorum_wait`](mod@quorum_wait) |
 
 pub mod adoption;
+pub mod arbiter;
+pub mod arbiter_changes;
 pub mod cancelled_operations;
 pub mod capacity;
 pub mod child_writes;
@@ -182,6 +185,9 @@ fn next_operation(observed: &Observed) -> PlannedOperation {
     if let Some(stop_or_start) = stop::next(observed) {
         return stop_or_start;
     }
+    if let Some(replacement) = arbiter_changes::replacement(observed) {
+        return replacement;
+    }
     let roll = rolling_restart::next(observed);
     // Restart the pod that will remain alone first, while another pod can still hold its keys.
     let becomes_single = current == 2 && desired == 1 && kubernetes.is_clustered();
@@ -261,12 +267,15 @@ impl Plan {
         let operation_steps = operation.steps();
         let takes_a_step = !operation_steps.is_empty() || operation.lowers_replicas_to().is_some();
         validation::check(&desired)?;
-        let writes = child_writes(kubernetes, &desired)?;
+        let mut writes = child_writes(kubernetes, &desired)?;
+        writes.retain(|write| !arbiter_changes::holds_back(observed, write));
         let revision = config_map::settings(&desired)?.revision;
         // Refresh the pods only in a later reconcile, after the kubelet can have seen the new file.
         let has_newest_file = !writes.iter().any(is_settings_change);
         let mut steps: Vec<Step> = writes.into_iter().map(Step::from).collect();
         let template_changes = steps.iter().filter_map(Step::written_child).any(Child::is_workload);
+        let deletes_arbiter =
+            steps.iter().any(|step| step.written_child() == Some(Child::Arbiter) && step.applied_child().is_none());
         steps.extend(zone_annotations(kubernetes));
         steps.extend(surge::labels(kubernetes));
         if kubernetes.cluster.spec.paused {
@@ -282,7 +291,7 @@ impl Plan {
         if self.drain.is_none() {
             self.drain = unplanned_restart_drain(observed, operation.reserved_pod());
         }
-        steps.extend(cancelled_evictions(observed, operation.reserved_pod()));
+        steps.extend(cancelled_evictions(observed, operation));
         // The uncordon erases the only trace of the removal, so the start of the cooldown must be stored first.
         let is_stored = kubernetes.internal_status().is_some_and(|status| status.cancels_removal);
         if is_stored || !self.cancels_removal {
@@ -292,12 +301,13 @@ impl Plan {
         let members = self.replicas.max(desired.stopped_replicas.unwrap_or_default());
         let without_pod = scale_down::members_without_pod(observed, members);
         steps.extend(without_pod.into_iter().map(|member| NodeCall::Forget { member }.into()));
+        steps.extend(arbiter_changes::removal(observed));
         let settings = changed_settings(observed);
         steps.extend(settings.map(|settings| NodeCall::ApplySettings(settings).into()));
         if !takes_a_step && has_newest_file {
             steps.extend(refreshes(observed, Some(&revision)));
         }
-        if !template_changes {
+        if !template_changes && !deletes_arbiter {
             steps.extend(operation_steps);
             let for_room = pending_pods::lowers_replicas_to(observed, operation);
             let lowered = DesiredState { is_lowered_for_room: for_room.is_some(), ..desired.clone() };
@@ -390,6 +400,9 @@ impl Plan {
             is_lowered_for_room: kubernetes.is_lowered_for_room() && size_limit.is_some(),
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
             former_size: observed.size_before_scale_up(replicas),
+            has_arbiter: arbiter::is_needed(observed),
+            runs_arbiter: (replicas > 0 || !kubernetes.pods.is_empty())
+                && !arbiter_changes::leaves_room(observed, operation),
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),
             budget: disruption_budget::budget(observed, operation, replicas),
@@ -398,6 +411,7 @@ impl Plan {
             stored_cluster_id: kubernetes.stored_cluster_id(),
             has_default_password: kubernetes.has_default_password,
             memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
+            adds_encryption: volume_changes::adds_encryption(observed),
             volume_size: kubernetes.volume_size(),
             assigns_groups: kubernetes.assigns_groups,
             load_servers: &observed.credentials.load_servers,

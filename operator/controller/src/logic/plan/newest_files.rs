@@ -5,7 +5,7 @@
 //! may just miss the newest version, so this is repeated once; after that the operator relies on the kubelet's periodic
 //! refresh.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mizuya_wire::admin::StatusReply;
 use serde_json::json;
@@ -14,7 +14,11 @@ use super::{
     rotation,
     step::{KubernetesWrite, Step},
 };
-use crate::logic::{drift, names::Child, observed::Observed};
+use crate::logic::{
+    drift,
+    names::Child,
+    observed::{Observed, PodState},
+};
 
 /// Delay before the annotation is updated a second time.
 const REPEAT_AFTER_SECONDS: i64 = 15;
@@ -51,15 +55,16 @@ pub fn refreshes(observed: &Observed, revision: Option<&str>) -> Vec<Step> {
         |reply: &StatusReply| !credentials.fingerprint.is_empty() && reply.credentials != credentials.fingerprint;
     let mut behind = revision.map_or_default(|revision| nodes_behind(observed, revision));
     behind.extend(observed.nodes.successful().filter(|(_, reply)| has_old_secret(reply)).map(|(ordinal, _)| ordinal));
-    behind.extend(rotation::nodes_with_old_files(observed));
+    let pods = behind.iter().filter_map(|ordinal| observed.kubernetes.pods.get(ordinal));
+    let pods = pods.chain(rotation::pods_with_old_files(observed)).filter(|pod| !pod.terminating);
+    let pods: BTreeMap<&str, &PodState> = pods.map(|pod| (pod.name.as_str(), pod)).collect();
     let secret = observed.kubernetes.secrets.get(&Child::SecuritySecret).map(|secret| &secret.resource_version);
     let newest = drift::hash(&json!([revision, credentials.versions, secret]));
-    let refresh = |ordinal: u32| {
-        let pod = observed.kubernetes.pods.get(&ordinal).filter(|pod| !pod.terminating)?;
+    let refresh = |pod: &PodState| {
         let value = next_value(pod.refreshed.as_deref().unwrap_or_default(), &newest, observed.now.as_second())?;
         Some(KubernetesWrite::RefreshFiles { pod: pod.name.clone(), uid: pod.uid.clone(), value }.into())
     };
-    behind.into_iter().filter_map(refresh).collect()
+    pods.into_values().filter_map(refresh).collect()
 }
 
 /// Whether the write changes an existing settings file.

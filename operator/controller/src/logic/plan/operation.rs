@@ -27,6 +27,8 @@ pub enum Operation {
     Restart { ordinal: u32, stage: RestartStage },
     /// Evict all outdated pods that hold no data, in the same reconcile.
     EvictPodsWithoutData(Vec<KubernetesWrite>),
+    /// Replace the arbiter. The eviction is `None` until the disruption budget of 0 has taken effect.
+    ReplaceArbiter(Option<KubernetesWrite>),
     /// Wait until the nodes fit into a lower memory limit, in bytes, before their pods are resized.
     ReduceMemory { ordinal: u32, limit: u64 },
     /// Resize a pod in place. `write` is `None` while the kubelet applies the resize.
@@ -95,7 +97,11 @@ impl Operation {
             | Self::Restart { ordinal, .. }
             | Self::ReduceMemory { ordinal, .. }
             | Self::Resize { ordinal, .. } => Some(*ordinal),
-            Self::Idle | Self::StopAll { .. } | Self::AwaitRemovedPod | Self::EvictPodsWithoutData(_) => None,
+            Self::Idle
+            | Self::StopAll { .. }
+            | Self::AwaitRemovedPod
+            | Self::EvictPodsWithoutData(_)
+            | Self::ReplaceArbiter(_) => None,
         }
     }
 
@@ -107,7 +113,7 @@ impl Operation {
                 !matches!(stage, RemovalStage::AwaitHealthyCluster | RemovalStage::RemoveDownNode)
             }
             Self::Restart { stage, .. } => !matches!(stage, RestartStage::EvictUnclustered(_)),
-            Self::AwaitRemovedPod => true,
+            Self::AwaitRemovedPod | Self::ReplaceArbiter(_) => true,
             Self::Idle
             | Self::StopAll { .. }
             | Self::EvictPodsWithoutData(_)
@@ -137,7 +143,7 @@ impl Operation {
                 _ => Vec::new(),
             },
             Self::EvictPodsWithoutData(evictions) => evictions.iter().cloned().map(Step::from).collect(),
-            Self::Resize { write, .. } => write.iter().cloned().map(Step::from).collect(),
+            Self::Resize { write, .. } | Self::ReplaceArbiter(write) => write.iter().cloned().map(Step::from).collect(),
             Self::StopAll { closes: true } => vec![NodeCall::Close.into()],
             Self::Idle | Self::StopAll { .. } | Self::AwaitRemovedPod | Self::ReduceMemory { .. } => Vec::new(),
         }

@@ -15,7 +15,7 @@ use crate::logic::{
 };
 
 /// A pod that does not run is reported as `Reconciling` for this long, and then as `Stalled`.
-const START_LIMIT_SECONDS: i64 = 300;
+pub(super) const START_LIMIT_SECONDS: i64 = 300;
 /// A pod that does not stop is reported this long after its grace period.
 const STOP_TOLERANCE_SECONDS: i64 = 30;
 /// The first event about a missing pod may be a moment older than the condition `Ready`.
@@ -48,7 +48,7 @@ pub fn pod_problem(observed: &Observed) -> Option<ClusterProgress> {
     let missing = (0..observed.kubernetes.current_replicas()).filter_map(|ordinal| problem(observed, ordinal));
     let removed = observed.kubernetes.removed_pods().filter(|(ordinal, pod)| !observed.is_left_behind(*ordinal, pod));
     let removed = removed.filter_map(|(_, pod)| on_lost_node(observed, pod).or_else(|| does_not_stop(observed, pod)));
-    let problems: Vec<PodProblem> = missing.chain(removed).collect();
+    let problems: Vec<PodProblem> = missing.chain(removed).chain(of_arbiter(observed)).collect();
     let is_overdue = |problem: &&PodProblem| {
         problem.since.is_some_and(|since| observed.now.as_second() - since.as_second() > START_LIMIT_SECONDS)
     };
@@ -97,10 +97,19 @@ fn evictions(observed: &Observed) -> Option<String> {
 fn problem(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     let Some(pod) = observed.kubernetes.pods.get(&ordinal) else { return does_not_exist(observed, ordinal) };
     on_lost_node(observed, pod)
-        .or_else(|| does_not_start(observed, ordinal, pod))
-        .or_else(|| cannot_join(observed, ordinal, pod))
+        .or_else(|| does_not_start(observed, Some(ordinal), pod))
+        .or_else(|| cannot_join(observed, &observed.id().member(ordinal), pod))
         .or_else(|| sidecar_is_not_ready(observed, pod))
         .or_else(|| does_not_stop(observed, pod))
+}
+
+/// An arbiter without room is left to [`super::arbiter`], which names the way to do without it.
+fn of_arbiter(observed: &Observed) -> Option<PodProblem> {
+    let arbiter = &observed.kubernetes.arbiter;
+    let pod = arbiter.pod.as_ref().filter(|pod| arbiter.stateful_set.is_some() && !pod.is_unschedulable())?;
+    on_lost_node(observed, pod)
+        .or_else(|| does_not_start(observed, None, pod))
+        .or_else(|| cannot_join(observed, &observed.id().arbiter_member(), pod))
 }
 
 /// Explains a missing pod from the `StatefulSet`'s last warning, such as an exceeded quota. An older warning may be
@@ -133,21 +142,26 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
 fn on_lost_node(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let node = pod.kubernetes_node.as_ref().filter(|_| !pod.is_serving())?;
     let since = *observed.diagnosis.lost_nodes.get(node)?;
-    let ordinal = observed.id().ordinal_of_pod(&pod.name)?;
+    let id = observed.id();
+    let hint = if pod.name == id.arbiter_pod() {
+        String::new()
+    } else {
+        removal_hint(observed, id.ordinal_of_pod(&pod.name)?)
+    };
     Some(PodProblem {
         pod: pod.name.clone(),
         reason: Reason::KubernetesNodeLost,
         cause: format!("its Kubernetes node {node} has not been ready since {since}"),
         remedy: format!(
             "if {node} is permanently lost, power it off and let the pod be rescheduled: kubectl taint node {node} \
-             node.kubernetes.io/out-of-service=nodeshutdown:NoExecute, or kubectl delete node {node}{}",
-            removal_hint(observed, ordinal)
+             node.kubernetes.io/out-of-service=nodeshutdown:NoExecute, or kubectl delete node {node}{hint}"
         ),
         since: Some(since),
     })
 }
 
-fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<PodProblem> {
+/// The arbiter has no `ordinal`.
+fn does_not_start(observed: &Observed, ordinal: Option<u32>, pod: &PodState) -> Option<PodProblem> {
     let (reason, message) = pod.waiting.as_ref()?;
     let name = &pod.name;
     let warning = observed.diagnosis.warnings.get(&Subject::pod(name));
@@ -164,11 +178,12 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
             let remedy = format!(
                 "see kubectl describe pvc {claim}; if the volume is bound to a lost Kubernetes node, the pod gets a \
                  new volume as soon as all keys have copies elsewhere, or after kubectl delete pvc {claim}{}",
-                removal_hint(observed, ordinal)
+                removal_hint(observed, ordinal?)
             );
             (message.clone(), remedy)
         }
         "Unschedulable" => {
+            let ordinal = ordinal?;
             let remedy = format!(
                 "add Kubernetes nodes or free capacity, or change spec.placement or spec.resources{}",
                 displacement_hint(observed, ordinal).unwrap_or_else(|| removal_hint(observed, ordinal))
@@ -181,8 +196,7 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
 }
 
 /// Explains a pod whose release shares no peer protocol with the nodes that serve (rule T12, protocol versions).
-fn cannot_join(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<PodProblem> {
-    let member = observed.id().member(ordinal);
+fn cannot_join(observed: &Observed, member: &str, pod: &PodState) -> Option<PodProblem> {
     let mut problems = observed.nodes.successful().filter(|(_, reply)| reply.ready).flat_map(|(_, it)| &it.problems);
     let refusal = problems.find(|it| it.subject == member && it.code == Reason::ProtocolMismatch.as_str())?;
     let remedy = "set spec.image back, and see 'Upgrading' in the changelog".to_owned();

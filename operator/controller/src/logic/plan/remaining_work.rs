@@ -7,7 +7,10 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{paused, pending_pods, pod_problems::pod_problem, progress::ClusterProgress, volume_changes::recreation};
+use super::{
+    arbiter_changes, paused, pending_pods, pod_problems::pod_problem, progress::ClusterProgress,
+    volume_changes::recreation,
+};
 use crate::logic::observed::Observed;
 
 /// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet` or
@@ -66,7 +69,8 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {
         return paused::waiting();
     }
-    if current == 0 { ClusterProgress::Complete } else { node_health(observed, current) }
+    let of_nodes = if current == 0 { ClusterProgress::Complete } else { node_health(observed, current) };
+    if of_nodes == ClusterProgress::Complete { arbiter_changes::progress(observed) } else { of_nodes }
 }
 
 /// The progress until Kubernetes has processed a new template.

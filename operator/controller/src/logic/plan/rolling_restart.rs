@@ -147,7 +147,7 @@ fn holds_no_data(observed: &Observed, ordinal: u32, pod: &PodState) -> bool {
     !pod.running || (!pod.ready && never_joined && observed.kubernetes.is_clustered())
 }
 
-fn evict(pod: &PodState) -> KubernetesWrite {
+pub(super) fn evict(pod: &PodState) -> KubernetesWrite {
     let resource_version = pod.resource_version.clone();
     KubernetesWrite::EvictPod { pod: pod.name.clone(), uid: pod.uid.clone(), resource_version }
 }

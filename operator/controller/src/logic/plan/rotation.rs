@@ -17,6 +17,7 @@ use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::Reason;
 
 use super::{
+    arbiter,
     progress::ClusterProgress,
     step::{KubernetesWrite, SecretChange, Step},
 };
@@ -24,7 +25,7 @@ use crate::logic::{
     children::secrets::RENEW_BEFORE_SECONDS,
     names::{Child, ROTATED_AT_ANNOTATION},
     observed::{
-        Observed,
+        Observed, PodState,
         secrets::{OwnSecret, Stage},
     },
 };
@@ -50,7 +51,8 @@ fn changes(observed: &Observed) -> Vec<SecretChange> {
         return if nodes_have_a_certificate { vec![Recover] } else { vec![Generate, Derive] };
     };
     let is_due = |secret: &OwnSecret| operator.can_issue && expires_within(observed, secret, RENEW_BEFORE_SECONDS);
-    if nodes.is_none_or(|nodes| nodes.trust != operator.trust || is_due(nodes)) {
+    let lacks_name = |secret: &OwnSecret| operator.can_issue && !secret.names_arbiter && arbiter::is_needed(observed);
+    if nodes.is_none_or(|nodes| nodes.trust != operator.trust || is_due(nodes) || lacks_name(nodes)) {
         vec![Derive]
     } else if is_due(operator) {
         vec![Renew]
@@ -83,7 +85,7 @@ pub fn progress(observed: &Observed) -> Option<ClusterProgress> {
     let operator = usable(observed, Child::OperatorSecret)?;
     let status = observed.kubernetes.cluster.status.as_ref();
     let completed = status.and_then(|status| status.certificates.as_ref()?.rotated_at.as_ref());
-    let behind: Vec<String> = nodes_behind(observed).into_iter().map(|it| observed.kubernetes.pod_name(it)).collect();
+    let behind = nodes_behind(observed);
     let is_derived = usable(observed, Child::SecuritySecret).is_some_and(|nodes| nodes.trust == operator.trust);
     let text = match operator.stage {
         Stage::Trusting => "step 1 of 3, nodes add the new CA to their trusted CAs",
@@ -98,28 +100,27 @@ pub fn progress(observed: &Observed) -> Option<ClusterProgress> {
     Some(ClusterProgress::in_progress(Reason::RotatingCertificates, format!("certificate rotation: {text}{waiting}")))
 }
 
-/// Returns the nodes that report outdated files, or that serve but have not reported.
-fn nodes_behind(observed: &Observed) -> Vec<u32> {
+/// Returns the names of the pods whose nodes report outdated files, or that serve but have not reported.
+fn nodes_behind(observed: &Observed) -> Vec<&str> {
     let Some(secret) = usable(observed, Child::SecuritySecret) else { return Vec::new() };
-    let pods = observed.kubernetes.pods.iter();
-    let behind = pods.filter(|(ordinal, pod)| match observed.nodes.get(**ordinal) {
+    let behind = observed.member_pods().filter(|(pod, reply)| match reply {
         Some(Ok(reply)) => reply.secrets != secret.fingerprint,
         _ => pod.is_serving(),
     });
-    behind.map(|(ordinal, _)| *ordinal).collect()
+    behind.map(|(pod, _)| pod.name.as_str()).collect()
 }
 
-/// Returns the nodes whose files are known or likely to be outdated. A node that missed a new CA can't even reply, so
+/// Returns the pods whose files are known or likely to be outdated. A node that missed a new CA can't even reply, so
 /// failed polls count if the Secret is newer than the pod's last readiness change.
-pub fn nodes_with_old_files(observed: &Observed) -> impl Iterator<Item = u32> {
+pub fn pods_with_old_files(observed: &Observed) -> impl Iterator<Item = &PodState> {
     let secret = usable(observed, Child::SecuritySecret);
     let issued_at = secret.and_then(|secret| Some(secret.validity?.issued_at));
-    let behind = observed.kubernetes.pods.iter().filter(move |(ordinal, pod)| match observed.nodes.get(**ordinal) {
+    let behind = observed.member_pods().filter(move |(pod, reply)| match reply {
         Some(Ok(reply)) => secret.is_some_and(|secret| reply.secrets != secret.fingerprint),
         Some(Err(_)) => issued_at > pod.ready_changed_at.map(Timestamp::as_second),
         None => false,
     });
-    behind.map(|(ordinal, _)| *ordinal)
+    behind.map(|(pod, _)| pod)
 }
 
 /// Returns the Secret if it exists and has usable CAs and gossip keys. Its leaf certificate may still be unusable.

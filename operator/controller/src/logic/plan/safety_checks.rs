@@ -17,7 +17,10 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::capacity::{self, ClusterSize};
+use super::{
+    arbiter,
+    capacity::{self, ClusterSize},
+};
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 
 /// A pod that has not been ready for this long is no longer expected back soon.
@@ -53,7 +56,7 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitRe
         }
         members_are_active(observed, *ordinal, reply, &needed)?;
     }
-    Ok(())
+    arbiter::lets_a_node_stop(observed)
 }
 
 /// Fails while the newest template has failed in some pod and serves in none. That pod soon counts as lost, so without
@@ -192,7 +195,7 @@ fn members_are_active(
         }
     }
     let is_removed = |name: &str| id.ordinal_of_member(name).is_none_or(|ordinal| ordinal >= replicas);
-    let removed = reply.members.iter().find(|member| is_removed(&member.name));
+    let removed = reply.members.iter().find(|member| is_removed(&member.name) && member.name != id.arbiter_member());
     removed.map_or(Ok(()), |member| Err(format!("{} is still in the topology", member.name)))
 }
 

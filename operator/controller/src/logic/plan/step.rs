@@ -75,7 +75,7 @@ impl Step {
     pub fn needed_policy(&self) -> Option<Child> {
         match self {
             Self::Kubernetes(KubernetesWrite::ApplyChild { child, changed_field: None, .. }) => match child {
-                Child::StatefulSet | Child::DaemonSet => Some(Child::NetworkPolicy),
+                Child::StatefulSet | Child::DaemonSet | Child::Arbiter => Some(Child::NetworkPolicy),
                 Child::Invalidation => Some(Child::InvalidationPolicy),
                 _ => None,
             },
@@ -237,6 +237,8 @@ pub enum NodeCall {
     },
     /// Remove a permanently stopped member from the topology.
     Forget { member: u32 },
+    /// As `Forget`, for the arbiter.
+    ForgetArbiter,
     /// End writes before all pods stop, so that each volume gets a complete snapshot (rule O32, stopping). Best effort,
     /// so it never fails.
     Close,
@@ -253,7 +255,7 @@ impl NodeCall {
             Self::Cordon { .. } => "cordon",
             Self::Uncordon { .. } => "uncordon",
             Self::Drain { .. } => "drain",
-            Self::Forget { .. } => "forget",
+            Self::Forget { .. } | Self::ForgetArbiter => "forget",
             Self::Close => "close",
             Self::ApplySettings(_) => "apply_settings",
             Self::ReportEnded(_) => "report_ended",
@@ -268,7 +270,7 @@ impl NodeCall {
             | Self::Drain { member, .. }
             | Self::Forget { member } => Some(*member),
             Self::ReportEnded(incarnation) => Some(incarnation.member),
-            Self::Close | Self::ApplySettings(_) => None,
+            Self::ForgetArbiter | Self::Close | Self::ApplySettings(_) => None,
         }
     }
 }

@@ -7,7 +7,10 @@
 //! CacheCluster is the owner, and for `whenScaled: Delete` the operator deletes the claim.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use mizuya_wire::{Reason, admin::MemberState};
+use mizuya_wire::{
+    Reason,
+    admin::{MemberState, StatusReply},
+};
 use serde_json::json;
 
 use super::{
@@ -62,6 +65,15 @@ fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {
 /// Whether the spec has volumes, and the `StatefulSet` has none yet.
 pub fn adds_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_none() && claim_templates_differ(kubernetes, &kubernetes.cluster.spec)
+}
+
+/// Whether the nodes must still load snapshots without encryption: until all have reported once that they have none.
+/// The settings remember that, because whoever can plant a snapshot could also remove a mark from the volume.
+pub fn adds_encryption(observed: &Observed) -> bool {
+    let kubernetes = &observed.kubernetes;
+    let all_exist = kubernetes.current_replicas() > 0 && kubernetes.pods.len() as u32 >= kubernetes.current_replicas();
+    let has_encrypted = |(_, reply)| matches!(reply, Some(&Ok(StatusReply { volume_is_encrypted: true, .. })));
+    kubernetes.accepts_unencrypted() != Some(false) && !(all_exist && observed.member_pods().all(has_encrypted))
 }
 
 /// Returns the names of the claims that the desired pods need, and that neither a pod nor the cache has yet. Kubernetes

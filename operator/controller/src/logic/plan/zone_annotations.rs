@@ -23,7 +23,7 @@ fn needs_annotations(spec: &CacheClusterSpec) -> bool {
 pub fn zone_annotations(kubernetes: &KubernetesState) -> impl Iterator<Item = Step> {
     let is_needed = needs_annotations(&kubernetes.cluster.spec);
     let needs_zone = move |pod: &&PodState| is_needed && pod.zone.is_none() && !pod.terminating;
-    kubernetes.pods.values().filter(needs_zone).filter_map(|pod| {
+    kubernetes.pods.values().chain(&kubernetes.arbiter.pod).filter(needs_zone).filter_map(|pod| {
         let zone = kubernetes.zones.get(pod.kubernetes_node.as_ref()?)?.clone();
         Some(KubernetesWrite::AnnotateZone { pod: pod.name.clone(), uid: pod.uid.clone(), zone }.into())
     })

@@ -13,7 +13,7 @@ use crate::{
         ChangeKind::{Live, Roll},
         RetentionPolicy, Zones,
     },
-    logic::{children::pod_template::ZONE_FILE_VARIABLE, observed::KubernetesState, volumes::Claim},
+    logic::{children::pod_template::ZONE_FILE_VARIABLE, names::Identity, observed::KubernetesState, volumes::Claim},
 };
 
 pub(super) fn of_settings(risks: &mut Risks, settings: Diff<&Settings>) {
@@ -54,9 +54,12 @@ pub(super) fn of_settings(risks: &mut Risks, settings: Diff<&Settings>) {
 }
 
 /// Compares the quorums of a cluster, with the given numbers of members.
-pub(super) fn of_quorums(risks: &mut Risks, settings: Diff<&Settings>, members: Diff<u32>) {
-    let old = Quorums { members: members.old, ..settings.old.quorums() };
-    let new = Quorums { members: members.new, ..settings.new.quorums() };
+pub(super) fn of_quorums(risks: &mut Risks, id: &Identity, settings: Diff<&Settings>, members: Diff<u32>) {
+    let of = |settings: &Settings, members| {
+        let has_arbiter = members == 2 && settings.peers.iter().any(|peer| peer.starts_with(&id.arbiter_member()));
+        Quorums { members, has_arbiter, ..settings.quorums() }
+    };
+    let (old, new) = (of(settings.old, members.old), of(settings.new, members.new));
     let quorums = Diff { old, new };
     let mut risks = risks.of(Live);
     let copies = quorums.map(|it| it.factor.min(it.members));

@@ -34,7 +34,7 @@ use crate::{
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
-        plan::{pod_problems::pod_problem, progress::ClusterProgress, quorum_wait::quorum_wait},
+        plan::{arbiter, pod_problems::pod_problem, progress::ClusterProgress, quorum_wait::quorum_wait},
         validation,
     },
 };
@@ -372,7 +372,7 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
     if reconciled.plan.replicas == 0 {
         return ConditionValue::no(KIND, Reason::Stopped, "replicas is 0");
     }
-    let warnings = validation::quorums(&observed.kubernetes.cluster, reconciled.plan.replicas).warnings();
+    let warnings = arbiter::quorums(observed, reconciled.plan.replicas).warnings();
     if !warnings.is_empty() {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
@@ -380,7 +380,7 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
         let message = "each key has one copy: planned changes hand the keys over, but those of a pod that crashes miss";
         return ConditionValue::no(KIND, Reason::SingleCopy, message);
     }
-    let machine = |member| observed.kubernetes.pods.get(&observed.nodes.ordinal(member)?)?.kubernetes_node.as_deref();
+    let machine = |member| failure_domains::machine_of(observed, member);
     let survives = |message: &str| ConditionValue::yes(KIND, Reason::SurvivesNodeLoss, message);
     let value = if let Some(at_risk) = failure_domains::partitions_at_risk(observed, machine) {
         let message = format!("{at_risk}: spread the pods with placement.affinity");
@@ -400,7 +400,7 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
 fn once_settled(reconciled: &Reconciled<'_>, value: ConditionValue, default: ConditionValue) -> ConditionValue {
     let Reconciled { observed, plan, .. } = *reconciled;
     // While a vote moves, one more node has one, which raises the quorum.
-    let quorum = validation::quorums(&observed.kubernetes.cluster, plan.replicas).member_quorum();
+    let quorum = arbiter::quorums(observed, plan.replicas).member_quorum();
     let rests = observed.nodes.newest_reply().is_some_and(|it| it.partitions_moving == 0 && it.member_quorum <= quorum);
     if plan.progress == ClusterProgress::Complete && rests {
         return value;

@@ -116,6 +116,7 @@ fn keys_meanwhile(observed: &Observed, pod: &str) -> &'static str {
     match state {
         Some(state) if !state.running => ": it was not running",
         Some(state) if !state.ready => ": it was not ready",
+        None => "",
         _ if !kubernetes.is_clustered() => "",
         _ if kubernetes.current_replicas() > 1 => "; the other nodes serve its keys meanwhile",
         _ if kubernetes.cluster.spec.storage.is_some() => "; its keys are restored from its volume",

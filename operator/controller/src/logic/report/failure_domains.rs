@@ -26,6 +26,15 @@ pub(super) fn partitions_at_risk<'a>(
     (!at_risk.is_empty()).then(|| at_risk.into_iter().map(describe).collect::<Vec<_>>().join("; "))
 }
 
+pub(super) fn machine_of<'a>(observed: &'a Observed, member: &MemberSummary) -> Option<&'a str> {
+    let kubernetes = &observed.kubernetes;
+    let pod = match observed.nodes.ordinal(member) {
+        Some(ordinal) => kubernetes.pods.get(&ordinal),
+        None => kubernetes.arbiter.pod.as_ref(),
+    };
+    pod?.kubernetes_node.as_deref()
+}
+
 pub(super) fn zone_of(member: &MemberSummary) -> Option<&str> {
     Some(member.zone.as_str()).filter(|zone| !zone.is_empty())
 }
@@ -36,7 +45,7 @@ pub(super) fn domain_with_quorum<'a>(
     domain_of: impl Fn(&'a MemberSummary) -> Option<&'a str>,
 ) -> Option<&'a str> {
     let reply = observed.nodes.newest_reply()?;
-    let domains = || reply.members.iter().filter(|member| member.has_vote).map(&domain_of);
+    let domains = || reply.members.iter().chain(&reply.arbiters).filter(|member| member.has_vote).map(&domain_of);
     let others = |domain: &str| domains().filter(|other| *other != Some(domain)).count() as u32;
     domains().flatten().find(|domain| others(domain) < reply.member_quorum)
 }

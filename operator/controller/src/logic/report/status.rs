@@ -13,9 +13,9 @@ use crate::{
         children,
         names::Child,
         observed::Observed,
-        plan::{capacity::ClusterSize, progress::ClusterProgress, rotation},
+        plan::{arbiter, capacity::ClusterSize, progress::ClusterProgress, rotation},
         preview::preview,
-        quantity, validation, volumes,
+        quantity, volumes,
     },
 };
 
@@ -210,7 +210,7 @@ fn firewall_ports(spec: &CacheClusterSpec) -> Vec<FirewallPort> {
 fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {
     let cluster = &observed.kubernetes.cluster;
     let replicas = if cluster.spec.is_clustered() { replicas } else { replicas.min(1) };
-    let quorums = validation::quorums(cluster, replicas);
+    let quorums = arbiter::quorums(observed, replicas);
     let near_cache_ttl = cluster.spec.hot_keys.near_cache_ttl.unwrap_or_default().into();
     // Clients on different Kubernetes nodes don't see each other's writes.
     let consistency = if cluster.spec.placement.per_node {

@@ -109,7 +109,7 @@ fn pods_that_are_not_ready_for_their_expired_certificates_get_the_new_ones_at_on
     let mut observed = world.observe();
     observed.kubernetes.pods.values_mut().for_each(|pod| pod.ready = false);
     observed.nodes = NodeReplies::new(observed.id(), (0..3).map(|node| (node, Err("expired".to_owned()))).collect());
-    assert_eq!(rotation::nodes_with_old_files(&observed).collect::<Vec<_>>(), [0, 1, 2]);
+    assert!(rotation::pods_with_old_files(&observed).eq(observed.kubernetes.pods.values()));
 }
 
 #[test]

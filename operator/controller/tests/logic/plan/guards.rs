@@ -216,10 +216,11 @@ fn the_budget_allows_an_eviction_only_while_no_copy_may_be_missing() {
 fn a_pod_returns_to_the_budget_only_if_its_eviction_was_cancelled() {
     let mut observed = World::settled(3).observe();
     pod(&mut observed, 2).handed_over = true;
-    assert_eq!(cancelled_evictions(&observed, Some(2)).count(), 0);
+    let restart = Operation::Restart { ordinal: 2, stage: RestartStage::Wait };
+    assert_eq!(cancelled_evictions(&observed, &restart), []);
     assert_each_prevents(
         &observed,
-        |o| cancelled_evictions(o, None).count() > 0,
+        |o| !cancelled_evictions(o, &Operation::Idle).is_empty(),
         &[
             ("it is terminating", |o| pod(o, 2).terminating = true),
             ("it has no label", |o| pod(o, 2).handed_over = false),

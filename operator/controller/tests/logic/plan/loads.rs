@@ -13,7 +13,7 @@ use mizuya_operator::{
         report::{ApplyOutcome, report},
     },
 };
-use mizuya_settings::{Settings, invalidation};
+use mizuya_settings::{Settings, invalidation, quorum::MemberQuorum};
 use mizuya_wire::{Reason, admin::Problem};
 use serde_json::{Value, json};
 
@@ -117,7 +117,8 @@ fn rows_are_at_most_30_seconds_old_where_that_is_allowed_and_nothing_else_is_ask
     };
     assert_eq!([json!({}), json!({ "maxAge": "0s" })].map(|loads| max_age(&running(&loads))), [30, 0]);
     assert_eq!([after(|it| serve_stale(it, "page:")), after(|it| serve_stale(it, "us*"))], [30, 0]);
-    assert_eq!([after(|it| it.replicas = 4), after(|it| it.replicas = 2)], [30, 0]);
+    let is_no_majority = |it: &mut CacheClusterSpec| it.replication.member_count_quorum = MemberQuorum::Fixed(1);
+    assert_eq!([after(|it| it.replicas = 4), after(|it| it.replicas = 2), after(is_no_majority)], [30, 30, 0]);
 
     let mut older = running(&json!({}));
     let set = older.kubernetes.children.get_mut(&Child::StatefulSet).unwrap();

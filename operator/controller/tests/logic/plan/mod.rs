@@ -1,5 +1,6 @@
 //! Scenario tests of the planner: what a user does, and what the operator then does step by step.
 
+mod arbiter;
 mod autoscaling;
 mod certificates;
 mod changed_minds;

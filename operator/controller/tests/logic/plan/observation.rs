@@ -38,10 +38,10 @@ fn only_a_reconcile_that_changes_something_needs_live_reads() {
         world.tick();
         assert!(!decided.steps.iter().any(Step::needs_live_reads), "{:?}", decided.steps);
     }
-    let mut settled = World::settled(3);
-    settled.edit(|spec| spec.replicas = 2);
+    let mut settled = World::settled(4);
+    settled.edit(|spec| spec.replicas = 3);
     let mut acted = 0;
-    while !settled.story.iter().any(|step| step == "lower to 2") {
+    while !settled.story.iter().any(|step| step == "lower to 3") {
         let decided = settled.reconcile(usize::MAX);
         settled.tick();
         assert!(decided.steps.iter().all(Step::needs_live_reads), "{:?}", decided.steps);

@@ -91,7 +91,8 @@
   - ["loading their row (t:{id})", "are loaded (u:{id})", former maxAge]
 
 # Copies, quorums and isolation
-- [{}, {replicas: 2}, [read-after-write to best-effort, both accept writes]]
+- [{}, {replicas: 2}, []]
+- [{}, {replicas: 2, replication: {memberCountQuorum: 1}}, [read-after-write to best-effort, both accept writes]]
 - [{}, {mode: single, replicas: 1}, [from 2 to 1, a single member]]
 - [{}, {replication: {factor: 1}}, [from 2 to 1, loses the keys of every member]]
 - [{replication: {factor: 3, readQuorum: 2, writeQuorum: 2}}, {replication: {factor: 3}}, [in sync, from linearizable]]

@@ -251,16 +251,18 @@ fn a_roll_stalls_at_the_first_pod_that_cannot_join() {
         let mut world = World::settled(replicas);
         world.edit(|spec| spec.image = Some("bad:2".into()));
         world.run(400);
-        let last = replicas as u32 - 1;
+        // The roll of a pair begins with its arbiter.
+        let last = if replicas == 2 { 2 } else { replicas as u32 - 1 };
         let mut observed = world.observe();
-        let refusal = Problem::new(Reason::ProtocolMismatch, observed.id().member(last), "no common protocol");
-        let pod = observed.kubernetes.pods.get_mut(&last).unwrap();
+        let member = if replicas == 2 { observed.id().arbiter_member() } else { observed.id().member(last) };
+        let refusal = Problem::new(Reason::ProtocolMismatch, member, "no common protocol");
+        let pod = observed.kubernetes.pods.get_mut(&last).or(observed.kubernetes.arbiter.pod.as_mut()).unwrap();
         pod.running = true;
         pod.waiting = None;
         let reply = |ordinal| world.nodes.reply(ordinal, &world.cluster, true);
         let members =
             (0..last).map(|ordinal| (ordinal, Ok(StatusReply { problems: vec![refusal.clone()], ..reply(ordinal) })));
-        observed.nodes.extend(members.chain([(last, Ok(StatusReply::default()))]).collect());
+        observed.nodes.extend(members.chain((replicas > 2).then(|| (last, Ok(StatusReply::default())))).collect());
         let decided = plan(&observed);
         let takes_a_pod_down = |step: &Step| {
             matches!(step, Step::Node(NodeCall::Drain { .. }) | Step::Kubernetes(KubernetesWrite::EvictPod { .. }))

@@ -31,6 +31,8 @@ fn three_to_two_sets_the_budget_to_0_cordons_drains_and_lowers() {
     world.assert_healthy();
     let expected = [
         "apply Settings",
+        "apply ArbiterService",
+        "apply Arbiter",
         "budget 0",
         "cordon 2",
         "drain 2 depart",
@@ -113,7 +115,7 @@ fn a_removal_that_leaves_too_little_memory_is_blocked_with_the_missing_bytes() {
     assert!(text.contains("take 192Mi, but 2 nodes with 2 copies of each key can hold 160Mi (32Mi missing)"), "{text}");
     assert!(matches!(decided.progress, ClusterProgress::Blocked { .. }));
     world.run(30);
-    assert_eq!(world.story, ["apply Settings"]);
+    assert_eq!(world.story, ["apply Settings", "apply ArbiterService", "apply Arbiter"]);
 
     world.edit(|spec| spec.changes = Changes { allow_eviction: true, ..Changes::default() });
     world.run_until_rest(120);
@@ -242,17 +244,17 @@ fn correct(child: Child, field: &str) -> Step {
 
 #[test]
 fn each_reconcile_of_a_removal_plans_exactly_one_stage() {
-    let mut world = World::settled(3);
-    world.edit(|spec| spec.replicas = 2);
+    let mut world = World::settled(4);
+    world.edit(|spec| spec.replicas = 3);
     let expected: [Vec<Step>; 5] = [
         vec![correct(Child::Settings, ".data.settings.yaml"), correct(Child::DisruptionBudget, ".spec.maxUnavailable")],
-        vec![NodeCall::Cordon { member: 2 }.into()],
-        vec![NodeCall::Drain { member: 2, intent: Intent::Depart }.into()],
-        vec![KubernetesWrite::LowerReplicas { to: 2, manifest: Value::Null }.into()],
+        vec![NodeCall::Cordon { member: 3 }.into()],
+        vec![NodeCall::Drain { member: 3, intent: Intent::Depart }.into()],
+        vec![KubernetesWrite::LowerReplicas { to: 3, manifest: Value::Null }.into()],
         vec![
             correct(Child::Settings, ".data.settings.yaml"),
             correct(Child::DisruptionBudget, ".spec.maxUnavailable"),
-            NodeCall::Forget { member: 2 }.into(),
+            NodeCall::Forget { member: 3 }.into(),
         ],
     ];
     assert_eq!(planned_steps(&mut world, 60), expected);

@@ -29,7 +29,7 @@ fn quorums_are_computed_for_the_status() {
     };
     assert_eq!(computed(0, 2, 1, 1).2, "none");
     assert_eq!(computed(1, 2, 1, 1), (1, 1, "linearizable".to_owned()));
-    assert_eq!(computed(2, 2, 1, 1), (1, 2, "best-effort".to_owned()));
+    assert_eq!(computed(2, 2, 1, 1), (2, 2, "read-after-write".to_owned()));
     assert_eq!(computed(3, 2, 1, 1), (2, 2, "read-after-write".to_owned()));
     assert_eq!(computed(3, 3, 2, 2), (2, 3, "linearizable".to_owned()));
     assert_eq!(computed(5, 3, 1, 3), (3, 3, "read-after-write".to_owned()));

@@ -98,3 +98,19 @@ fn a_volume_with_the_only_copies_is_never_deleted() {
     world.run(300);
     assert!(world.kubernetes.deleted_volumes.is_empty());
 }
+
+#[test]
+fn plain_snapshots_are_accepted_only_until_all_volumes_were_encrypted() {
+    let mut world = World::settled(3);
+    world
+        .edit(|spec| spec.storage = Some(Storage { encryption_secret_name: Some("key".into()), ..Storage::default() }));
+    world.run_until_rest(300);
+    assert_eq!(world.observe().kubernetes.accepts_unencrypted(), Some(true));
+    world.story.clear();
+    for is_encrypted in [true, false] {
+        world.nodes.volume_is_encrypted = is_encrypted;
+        world.run_until_rest(60);
+        assert_eq!(world.observe().kubernetes.accepts_unencrypted(), Some(false));
+    }
+    assert_eq!(world.steps(&["evict"]), [""; 0]);
+}

@@ -35,6 +35,18 @@ pub const NO_ROOM: &str = "0/3 nodes are available: 3 Insufficient memory.";
 const VOLUME_ELSEWHERE: &str = "0/3 nodes are available: 3 node(s) had volume node affinity conflict.";
 /// Seconds after which a kubelet updates the files of a pod that has not changed.
 const SYNC_PERIOD: u32 = 60;
+pub const ARBITER_POD: &str = "quickstart-arbiter-0";
+
+#[derive(Clone, Debug)]
+pub struct ArbiterPod {
+    pub phase: Phase,
+    pub secret: Option<Arc<Holder>>,
+    pub zone: Option<String>,
+    pub refreshed: Option<String>,
+    pub(super) revision: String,
+    pub(super) has_bad_image: bool,
+    pub(super) since: i64,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -113,6 +125,8 @@ pub struct Kubernetes {
     /// The memory limit that a policy gives the pod template.
     pub raised_memory: Option<&'static str>,
     pub pods: BTreeMap<u32, Pod>,
+    pub arbiter: Option<ArbiterPod>,
+    pub has_no_room_for_arbiter: bool,
     pub evicted_by_users: BTreeMap<u32, String>,
     /// Pods that are unschedulable.
     pub without_room: BTreeSet<u32>,
@@ -383,14 +397,21 @@ impl Kubernetes {
     }
 
     pub fn annotate_zone(&mut self, pod: &str, zone: &str) -> String {
-        if let Some(pod) = self.pods.get_mut(&Self::ordinal(pod)) {
+        if pod == ARBITER_POD {
+            self.arbiter.iter_mut().for_each(|pod| pod.zone = Some(zone.to_owned()));
+        } else if let Some(pod) = self.pods.get_mut(&Self::ordinal(pod)) {
             pod.zone = Some(zone.to_owned());
         }
         format!("annotate {pod} with zone {zone}")
     }
 
     pub fn refresh(&mut self, pod: &str, value: &str) -> String {
-        if let Some(pod) = self.pods.get_mut(&Self::ordinal(pod)) {
+        if pod == ARBITER_POD {
+            if let Some(pod) = &mut self.arbiter {
+                pod.refreshed = Some(value.to_owned());
+                pod.secret = self.secrets.holders.get(&Child::SecuritySecret).cloned().or(pod.secret.take());
+            }
+        } else if let Some(pod) = self.pods.get_mut(&Self::ordinal(pod)) {
             pod.refreshed = Some(value.to_owned());
             pod.secret = self.secrets.holders.get(&Child::SecuritySecret).cloned().or(pod.secret.take());
         }
@@ -477,6 +498,7 @@ impl Kubernetes {
     pub fn tick(&mut self, now: i64, nodes: &mut Nodes) {
         self.stateful_set_controller(now);
         self.kubelets(now, nodes);
+        self.tick_arbiter(now, nodes);
         self.apply_resizes(nodes);
         self.follow_limits(nodes);
         self.disruption_controller(nodes);
@@ -593,7 +615,9 @@ impl Kubernetes {
 
     fn disruption_controller(&mut self, nodes: &Nodes) {
         let ready = self.pods.iter().filter(|(ordinal, _)| self.is_ready(**ordinal, nodes)).count() as i64;
-        let expected = i64::from(self.replicas());
+        let arbiter = self.observe_arbiter(nodes).pod;
+        let ready = ready + i64::from(arbiter.as_ref().is_some_and(PodState::is_serving));
+        let expected = i64::from(self.replicas()) + i64::from(arbiter.is_some());
         let still_there: Vec<String> = self
             .pods
             .iter()

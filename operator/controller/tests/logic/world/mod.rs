@@ -4,6 +4,7 @@
 //!
 //! One `tick` is about a second. Random choices come from a seed, so that a failing run can be repeated.
 
+pub mod arbiter;
 pub mod kubernetes;
 pub mod nodes;
 mod secrets;
@@ -38,6 +39,7 @@ use mizuya_operator::{
         report::{ApplyOutcome, report},
     },
 };
+use mizuya_wire::admin::{MemberState, StatusReply};
 use nodes::Nodes;
 use serde_json::{Value, json};
 
@@ -210,7 +212,8 @@ impl World {
     /// Whether any two nodes that run could open a new connection.
     pub fn nodes_accept_each_other(&self) -> bool {
         let running = self.kubernetes.pods.values().filter(|pod| pod.phase == Phase::Running && pod.lost.is_none());
-        let secrets: Vec<_> = running.filter_map(|pod| pod.secret.as_ref()).collect();
+        let arbiter = self.kubernetes.arbiter.iter().filter(|pod| pod.phase == Phase::Running);
+        let secrets: Vec<_> = running.map(|pod| &pod.secret).chain(arbiter.map(|pod| &pod.secret)).flatten().collect();
         secrets.iter().all(|one| secrets.iter().all(|other| one.can_talk_to(other, self.now)))
     }
 
@@ -231,6 +234,7 @@ impl World {
             stateful_set: self.kubernetes.stateful_set().filter(|set| id.controls(&set.metadata)),
             disruption_budget: self.kubernetes.budget().filter(|budget| id.controls(&budget.metadata)),
             pods: self.kubernetes.pod_states(&self.nodes),
+            arbiter: self.kubernetes.observe_arbiter(&self.nodes),
             zones: self.zones.clone(),
             daemon_set: None,
             due_secrets: BTreeMap::new(),
@@ -246,6 +250,9 @@ impl World {
         let first = self.ask(&kubernetes, kubernetes.nodes_to_poll(random));
         let mut nodes = NodeReplies::new(Identity::of(&self.cluster), first);
         nodes.extend(self.ask(&kubernetes, kubernetes.more_nodes_to_poll(&nodes, &self.credentials)));
+        let of_arbiter = self.kubernetes.arbiter.as_ref().and_then(|pod| pod.secret.as_ref());
+        nodes.of_arbiter = of_arbiter
+            .map(|secret| Ok(StatusReply { secrets: secret.fingerprint.clone().into(), ..StatusReply::default() }));
         let now = Timestamp::from_second(self.now).unwrap();
         let mut exited = exited_processes::unreachable_incarnations(&nodes);
         exited.retain(|incarnation| exited_processes::cannot_have_a_process(kubernetes.pods.get(&incarnation.member)));
@@ -407,6 +414,10 @@ impl World {
     }
 
     fn evict(&mut self, pod: &str, uid: &str, resource_version: &str) -> Option<String> {
+        if pod == kubernetes::ARBITER_POD {
+            self.kubernetes.terminate_arbiter(self.now);
+            return Some("evict the arbiter".to_owned());
+        }
         let ordinal = Kubernetes::ordinal(pod);
         let found = self.kubernetes.pods.get(&ordinal)?;
         if found.uid != uid || found.version().to_string() != resource_version {
@@ -416,6 +427,8 @@ impl World {
         if found.phase == Phase::Running && !is_alone {
             if self.nodes.is_serving(ordinal) {
                 assert_eq!(self.nodes.primaries(ordinal), 0, "{pod} is evicted and still has primaries");
+                let needs_arbiter = self.nodes.members.len() == 2 && self.nodes.quorum() == 2;
+                assert!(!needs_arbiter || self.nodes.arbiter != Some(MemberState::Away), "{pod} ends the quorum");
             }
             self.kubernetes.assert_nobody_else_is_down(ordinal, &self.nodes);
         }
@@ -431,6 +444,10 @@ impl World {
             NodeCall::Forget { member } => {
                 let pod = self.kubernetes.pods.get(member);
                 self.nodes.forget(*member, pod.is_some_and(|pod| pod.lost.is_none()))
+            }
+            NodeCall::ForgetArbiter => {
+                self.nodes.set_arbiter(None);
+                "forget the arbiter".to_owned()
             }
             NodeCall::Close => "close".to_owned(),
             NodeCall::ApplySettings(settings) => self.nodes.apply_settings(*settings),
@@ -497,6 +514,8 @@ impl World {
         assert_eq!(self.kubernetes.replicas(), replicas);
         assert_eq!(self.kubernetes.pods.len() as u32, replicas);
         assert!(self.nodes.all_active(replicas), "{:#?}", self.nodes);
+        let is_pair = replicas == 2 && Child::Arbiter.is_part_of(&self.cluster.spec) && !self.nodes.are_old;
+        assert_eq!(self.nodes.arbiter.filter(|_| replicas > 0), is_pair.then_some(MemberState::Active));
         let budget = self.observe().kubernetes.current_max_unavailable();
         assert_eq!(budget, (replicas > 1).then_some(1));
     }

@@ -37,6 +37,11 @@ pub struct Member {
 #[derive(Clone, Debug, Default)]
 pub struct Nodes {
     pub members: BTreeMap<u32, Member>,
+    pub arbiter: Option<MemberState>,
+    /// What all nodes report.
+    pub volume_is_encrypted: bool,
+    /// The nodes are of a release without arbiters.
+    pub are_old: bool,
     /// Members that have a copy of each partition. The first is the primary.
     pub copies: BTreeMap<u32, Vec<u32>>,
     pub epoch: u64,
@@ -74,6 +79,12 @@ pub struct Nodes {
 
 fn member_name(ordinal: u32) -> String {
     format!("{NAME}-{ordinal}.{NAME}-peers.{NAMESPACE}.svc")
+}
+
+fn arbiter_summary(state: MemberState) -> MemberSummary {
+    let name = format!("{NAME}-arbiter-0.{NAME}-arbiter.{NAMESPACE}.svc");
+    let reachable = state == MemberState::Active;
+    MemberSummary { name, state: state.into(), reachable, has_vote: true, ..MemberSummary::default() }
 }
 
 impl Nodes {
@@ -169,6 +180,16 @@ impl Nodes {
         self.members.remove(&ordinal);
         self.epoch += 1;
         format!("forget {ordinal}")
+    }
+
+    pub fn set_arbiter(&mut self, state: Option<MemberState>) {
+        self.arbiter = state;
+        self.epoch += 1;
+    }
+
+    pub fn voters_reachable(&self) -> u32 {
+        self.members.values().filter(|m| m.running).count() as u32
+            + u32::from(self.arbiter == Some(MemberState::Active))
     }
 
     pub fn apply_settings(&mut self, settings: LiveSettings) -> String {
@@ -330,8 +351,11 @@ impl Nodes {
             partitions: PARTITIONS,
             copy_sets: self.copies.values().map(|holders| self.copy_set(holders)).collect(),
             generation: own.map_or(1, |m| m.generation),
-            voters_reachable: self.members.values().filter(|m| m.running).count() as u32,
+            arbiters: self.arbiter.filter(|_| booted).map(arbiter_summary).into_iter().collect(),
+            peer_protocol: mizuya_wire::ARBITERS_SINCE_PROTOCOL - u32::from(self.are_old),
+            voters_reachable: self.voters_reachable(),
             member_quorum: self.quorum(),
+            volume_is_encrypted: self.volume_is_encrypted,
             problems: self.problems.clone(),
             credentials: self.credentials.clone().into(),
             settings_revision: self.settings_revision.clone(),
@@ -371,9 +395,16 @@ impl Nodes {
     }
 
     /// Returns the member quorum. A member that is down has no vote.
-    fn quorum(&self) -> u32 {
-        let voters = self.members.values().filter(|member| member.state != MemberState::Down).count() as u32;
-        if self.members.len() <= 2 { 1 } else { voters.max(2) / 2 + 1 }
+    pub fn quorum(&self) -> u32 {
+        let arbiters = u32::from(self.arbiter.is_some());
+        let voters = self.members.values().filter(|member| member.state != MemberState::Down).count() as u32 + arbiters;
+        let is_one = self.settings.is_some_and(|settings| settings.member_count_quorum == 1);
+        match self.members.len() as u32 + arbiters {
+            _ if is_one => 1,
+            ..=2 => 1,
+            4 if arbiters == 1 => 2,
+            _ => voters.max(2) / 2 + 1,
+        }
     }
 
     fn summary(&self, ordinal: u32) -> MemberSummary {
