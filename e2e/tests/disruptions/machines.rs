@@ -18,6 +18,8 @@ const TAINT: &str = "node.kubernetes.io/out-of-service";
 #[test]
 fn machine_that_is_lost_is_named_and_its_pod_can_be_removed_at_once() {
     scenario("lost-last", LIMIT, async |scenario| {
+        // With two machines left, the arbiter shares one with a node.
+        scenario.ends_with(&["Resilient"]);
         let cache = create(scenario).await?;
         let node = cache.kubernetes_node_of(&cache.pod(2)).await?;
         without_node(scenario, &node, async || {
@@ -41,6 +43,8 @@ fn machine_that_is_lost_is_named_and_its_pod_can_be_removed_at_once() {
 #[test]
 fn machine_that_is_lost_with_another_pod_has_to_be_given_up_before_the_last_one_is_removed() {
     scenario("lost-other", LIMIT, async |scenario| {
+        // With two machines left, the arbiter shares one with a node.
+        scenario.ends_with(&["Resilient"]);
         let cache = create(scenario).await?;
         let pod = cache.pod(1);
         let last = cache.pod_uid(&cache.pod(2)).await?;

@@ -25,7 +25,7 @@ fn proposals() -> Vec<(Value, &'static [&'static str], &'static str)> {
         (json!({ "resources": { "requests": { "cpu": "150m" } } }), &["Resize"], "3 pods in place"),
         (json!({ "image": "localhost/mizuya/node:next" }), &["Roll"], "replaces 3 pods"),
         (json!({ "replicas": 4 }), &["Live", "Move"], "from 3 to 4 nodes"),
-        (json!({ "replicas": 2 }), &["Live", "Live", "Move", "Misses"], "evicted"),
+        (json!({ "replicas": 2 }), &["Live", "Move", "Misses"], "evicted"),
         (json!({ "replicas": 0 }), &["Stop"], "all keys are lost"),
         (json!({ "replicas": 2, "changes": {} }), &["Blocked", "Live"], "changes.allowEviction"),
         (json!({ "partitions": 512 }), &["Blocked"], "partitions cannot be changed"),

@@ -130,8 +130,10 @@ fn restore_of_a_deleted_stateful_set_finds_all_volumes_and_retention_still_holds
 
         scenario.log("by default, a volume goes with its node, and all go with the cache");
         cache.scale(2).await?;
-        ensure!(claim_uids(&cache, 2).await? == claims[..2], "another volume than the last was deleted");
         cache.wait_until_ready(READY_LIMIT).await?;
+        // The third claim is now the arbiter's.
+        let left = claim_uids(&cache, 3).await?;
+        ensure!(left[..2] == claims[..2] && left[2] != claims[2], "another volume than the last was deleted");
         check(&cache, |_| true).await?;
         scenario.require_health().await?;
         scenario.kubectl(&["delete", "cachecluster", &cache.name]).await?;
