@@ -50,6 +50,7 @@ use crate::{
 
 /// A node's identity and settings. It is the first message on every stream, and is repeated until the node is a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of a message")]
 pub struct Hello {
     pub cluster_name: String,
     pub name: MemberName,

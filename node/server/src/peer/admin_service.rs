@@ -27,7 +27,10 @@ use tokio::time::{self, Instant};
 use tonic::{Request, Response, Status};
 
 use super::PeerPort;
-use crate::{engine::local_client::LocalClient, memory::limit::resident_anonymous};
+use crate::{
+    engine::{local_client::LocalClient, volume_queue::VolumeQueue},
+    memory::limit::resident_anonymous,
+};
 
 /// How long a change may take until the committed topology shows it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,7 +131,7 @@ impl Admin for AdminService {
         status.loads = clients.loads().status();
         status.stream_position = clients.loads().stream_position();
         status.resident_bytes = resident_anonymous();
-        let volume = engine.volume().map_or_default(|volume| volume.stats());
+        let volume = engine.volume().map_or_default(VolumeQueue::stats);
         status.snapshot_unix_ms = volume.last_unix_ms;
         status.volume_is_encrypted =
             engine.settings().data_key.is_some() && (volume.was_encrypted || volume.snapshots > 0);

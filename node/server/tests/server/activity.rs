@@ -201,9 +201,9 @@ fn a_connection_to_one_node_is_listed_and_killed_through_another() {
     assert_eq!(client.rest(), b"");
 
     let mut of_user = [cluster.client(1), cluster.client(2)];
-    of_user.iter_mut().for_each(|client| assert_eq!(client.ask("PING"), "+PONG\r\n"));
+    assert_eq!(of_user.each_mut().map(|client| client.ask("PING")), ["+PONG\r\n"; 2]);
     redis_cli(&cluster, 3, &["CLIENT", "KILL", "USER", "default"]);
-    of_user.iter_mut().for_each(|client| assert_eq!(client.rest(), b""));
+    assert!(of_user.iter_mut().all(|client| client.rest().is_empty()));
 }
 
 #[test]

@@ -505,6 +505,7 @@ impl Observer {
     async fn read_pods_and_claims(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
         let ours = ListParams::default().labels(&id.selector());
         let reading = |what: &str| format!("read {what} of {}", id.cluster_name());
+        #[expect(clippy::expect_used, reason = "only an unknown operator is refused")]
         let members = Selector::try_from(id.members_selector()).expect("a valid selector");
         let pods = self
             .list(id, &ListParams::default().labels_from(&members), kept_fields::of_pod)

@@ -34,6 +34,7 @@ use crate::crd::{CacheCluster, NOT_A_SIZE, OperatorFacts};
 
 /// Everything that the children are rendered from.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent decisions of the plan")]
 pub struct DesiredState<'a> {
     pub cluster: &'a CacheCluster,
     /// Names and labels derived from the CacheCluster.

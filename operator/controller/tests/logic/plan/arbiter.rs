@@ -56,7 +56,7 @@ fn an_arbiter_without_room_does_not_wait_for_the_place_of_a_node_that_restarts()
         let asks_for_a_pod = world.kubernetes.children[&Child::Arbiter]["spec"]["replicas"] == 1;
         assert!(!asks_for_a_pod || world.kubernetes.pods.len() == 2, "{:?}", world.story);
     }
-    assert!(world.steps(&["evict"]).ends_with(&["evict 1".into(), "evict 0".into()]), "{:?}", world.story);
+    assert!(world.steps(&["evict"]).ends_with(&["evict 1", "evict 0"]), "{:?}", world.story);
 }
 
 #[test]

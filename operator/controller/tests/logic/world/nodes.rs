@@ -35,6 +35,7 @@ pub struct Member {
 }
 
 #[derive(Clone, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent faults")]
 pub struct Nodes {
     pub members: BTreeMap<u32, Member>,
     pub arbiter: Option<MemberState>,
