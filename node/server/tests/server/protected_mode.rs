@@ -55,7 +55,7 @@ mod as_root {
         assert!(has_peer_port(&node, "127.0.0.1") && !has_peer_port(&node, REMOTE));
         assert_eq!(get(&node, &format!("{REMOTE}:8080/healthz")), "healthy");
 
-        let member = spawn("peers: ['10.77.0.2:3322']", |command| command.arg("--insecure"));
+        let member = spawn("peers: ['10.77.0.2:3322', '10.77.0.3:3322']", |command| command.arg("--insecure"));
         wait_until("the member refuses to start", || member.log(), |log| log.contains("peers: without certificates"));
     }
 
