@@ -130,10 +130,8 @@ fn restore_of_a_deleted_stateful_set_finds_all_volumes_and_retention_still_holds
 
         scenario.log("by default, a volume goes with its node, and all go with the cache");
         cache.scale(2).await?;
+        ensure!(claim_uids(&cache, 2).await? == claims[..2], "another volume than the last was deleted");
         cache.wait_until_ready(READY_LIMIT).await?;
-        // The third claim is now the arbiter's.
-        let left = claim_uids(&cache, 3).await?;
-        ensure!(left[..2] == claims[..2] && left[2] != claims[2], "another volume than the last was deleted");
         check(&cache, |_| true).await?;
         scenario.require_health().await?;
         scenario.kubectl(&["delete", "cachecluster", &cache.name]).await?;
@@ -141,10 +139,10 @@ fn restore_of_a_deleted_stateful_set_finds_all_volumes_and_retention_still_holds
     });
 }
 
-/// Returns the uids of the claims, once there are this many.
+/// Returns the uids of the nodes' claims, once there are this many.
 async fn claim_uids(cache: &Cache, count: usize) -> Result<Vec<String>> {
     wait_for_claims(cache, &format!("{count} claims"), |claims| claims.len() == count).await?;
-    let claims = cache.api::<PersistentVolumeClaim>().list(&ListParams::default()).await?;
+    let claims = cache.api::<PersistentVolumeClaim>().list(&ListParams::default().labels(&cache.selector())).await?;
     Ok(claims.iter().filter_map(ResourceExt::uid).collect())
 }
 
