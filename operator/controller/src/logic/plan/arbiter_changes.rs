@@ -7,15 +7,28 @@ use super::{
     disruption_budget,
     live_settings::changed_settings,
     operation::{Operation, PlannedOperation},
-    pod_problems::START_LIMIT_SECONDS,
+    pod_problems::{START_LIMIT_SECONDS, has_just_exceeded_quota},
     progress::ClusterProgress,
     rolling_restart::evict,
     step::{KubernetesWrite, NodeCall, Step},
 };
 use crate::logic::observed::{Observed, nodes::is_stopped};
 
-/// Whether the arbiter must not ask for a pod now, because it would take the place of a node that restarts.
+/// Whether the arbiter must not ask for a pod now, because a node needs its place.
 pub fn leaves_room(observed: &Observed, operation: &Operation) -> bool {
+    would_displace_a_node(observed, operation) || keeps_the_third_node_out(observed)
+}
+
+/// The arbiter stays until a third node has joined, but a quota may have room for only one of them. If that node doesn't
+/// get the place either, the arbiter returns.
+fn keeps_the_third_node_out(observed: &Observed) -> bool {
+    observed.kubernetes.current_replicas() > 2
+        && has_just_exceeded_quota(observed, 2)
+        && observed.kubernetes.serving_pods().eq([0, 1])
+        && can_be_spared(observed)
+}
+
+fn would_displace_a_node(observed: &Observed, operation: &Operation) -> bool {
     let kubernetes = &observed.kubernetes;
     let needs_place =
         |ordinal: u32| kubernetes.pods.get(&ordinal).is_none_or(|pod| pod.terminating || pod.is_unschedulable());

@@ -41,6 +41,10 @@ impl PodProblem {
     fn of(pod: &PodState, reason: Reason, cause: String, remedy: String) -> Self {
         Self { pod: pod.name.clone(), reason, cause, remedy, since: pod.ready_changed_at }
     }
+
+    fn is_overdue(&self, observed: &Observed) -> bool {
+        self.since.is_some_and(|since| observed.now.as_second() - since.as_second() > START_LIMIT_SECONDS)
+    }
 }
 
 /// Describes all pods that don't run, with remedies. Returns `None` if there are none.
@@ -49,10 +53,7 @@ pub fn pod_problem(observed: &Observed) -> Option<ClusterProgress> {
     let removed = observed.kubernetes.removed_pods().filter(|(ordinal, pod)| !observed.is_left_behind(*ordinal, pod));
     let removed = removed.filter_map(|(_, pod)| on_lost_node(observed, pod).or_else(|| does_not_stop(observed, pod)));
     let problems: Vec<PodProblem> = missing.chain(removed).chain(of_arbiter(observed)).collect();
-    let is_overdue = |problem: &&PodProblem| {
-        problem.since.is_some_and(|since| observed.now.as_second() - since.as_second() > START_LIMIT_SECONDS)
-    };
-    let overdue = problems.iter().find(is_overdue);
+    let overdue = problems.iter().find(|problem| problem.is_overdue(observed));
     let reason = overdue.or(problems.first())?.reason;
     let text = describe(observed, &problems);
     Some(if overdue.is_some() {
@@ -135,6 +136,12 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
         remedy: format!("{}{}", refused_pods::remedy(&warning.message), removal_hint(observed, ordinal)),
         since: Some(since),
     })
+}
+
+/// Whether a quota refuses this pod, and has not yet done so for long.
+pub(super) fn has_just_exceeded_quota(observed: &Observed, ordinal: u32) -> bool {
+    problem(observed, ordinal)
+        .is_some_and(|it| it.cause.contains(refused_pods::QUOTA_EXCEEDED) && !it.is_overdue(observed))
 }
 
 /// Explains a pod on a lost Kubernetes node. Its process may still run, so Kubernetes starts no replacement (rule O11,

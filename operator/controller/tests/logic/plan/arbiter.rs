@@ -1,8 +1,12 @@
 //! The arbiter of a cache with two nodes (rule O42).
 
+use k8s_openapi::jiff::Timestamp;
 use mizuya_operator::{
     crd::{CacheClusterSpec, Storage},
-    logic::names::Child,
+    logic::{
+        names::Child,
+        observed::diagnosis::{Subject, Warning},
+    },
 };
 use mizuya_settings::quorum::MemberQuorum;
 
@@ -57,6 +61,35 @@ fn an_arbiter_without_room_does_not_wait_for_the_place_of_a_node_that_restarts()
         assert!(!asks_for_a_pod || world.kubernetes.pods.len() == 2, "{:?}", world.story);
     }
     assert!(world.steps(&["evict"]).ends_with(&["evict 1", "evict 0"]), "{:?}", world.story);
+}
+
+fn grow_beyond_a_quota(world: &mut World) {
+    world.edit(|spec| spec.replicas = 3);
+    world.run(2);
+    let warning = Warning { at: Timestamp::from_second(world.now).unwrap(), message: "exceeded quota".to_owned() };
+    world.warnings.insert(Subject::stateful_set(world.cluster.metadata.name.as_ref().unwrap()), warning);
+}
+
+#[test]
+fn the_arbiter_gives_its_place_in_a_quota_to_the_third_node() {
+    let mut world = World::settled(2);
+    world.kubernetes.quota = Some(3);
+    grow_beyond_a_quota(&mut world);
+    world.run_until_rest(120);
+    assert!(world.kubernetes.pods.len() == 3 && world.kubernetes.arbiter.is_none());
+    world.assert_healthy();
+}
+
+#[test]
+fn the_arbiter_asks_for_its_place_again_if_the_third_node_does_not_fit_either() {
+    let mut world = World::settled(2);
+    world.kubernetes.quota = Some(2);
+    grow_beyond_a_quota(&mut world);
+    for (seconds, replicas) in [(0, 0), (300, 1)] {
+        world.now += seconds;
+        world.run(10);
+        assert_eq!(world.kubernetes.children[&Child::Arbiter]["spec"]["replicas"], replicas, "{:?}", world.story);
+    }
 }
 
 #[test]

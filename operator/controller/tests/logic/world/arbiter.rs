@@ -39,7 +39,12 @@ impl Kubernetes {
         }
     }
 
+    pub(super) fn has_quota_for_a_pod(&self) -> bool {
+        self.quota.is_none_or(|quota| self.pods.len() + usize::from(self.arbiter.is_some()) < quota)
+    }
+
     pub(super) fn tick_arbiter(&mut self, now: i64, nodes: &mut Nodes) {
+        let has_quota = self.has_quota_for_a_pod();
         match self.children.get_mut(&Child::Arbiter) {
             Some(set) if set["spec"]["replicas"] == 1 => {
                 let template = &set["spec"]["template"];
@@ -49,7 +54,7 @@ impl Kubernetes {
                 let (phase, since) = (Phase::Pending, now);
                 let new =
                     ArbiterPod { phase, secret: None, zone: None, refreshed: None, revision, has_bad_image, since };
-                self.arbiter.get_or_insert(new);
+                self.arbiter = self.arbiter.take().or(has_quota.then_some(new));
             }
             _ => self.terminate_arbiter(now),
         }

@@ -519,7 +519,7 @@ impl Kubernetes {
         }
         for ordinal in ordinals {
             let claim = self.claim_for(ordinal);
-            if !self.pods.contains_key(&ordinal) && self.quota.is_none_or(|quota| self.pods.len() < quota) {
+            if !self.pods.contains_key(&ordinal) && self.has_quota_for_a_pod() {
                 let pod = Pod {
                     uid: format!("pod-{}", self.fresh()),
                     revision: revision.clone(),
