@@ -9,6 +9,10 @@ impl Settings {
         if !self.is_clustered() || self.peers.is_empty() {
             return Err(SettingsError::Invalid("an arbiter needs mode ha, and the other members in peers".to_owned()));
         }
+        // The operator's file follows the number of nodes, which changes before the arbiter goes.
+        if !self.is_from_operator() {
+            self.check_holders()?;
+        }
         Ok(Self {
             auth: Auth::default(),
             tls: Tls::default(),
@@ -19,6 +23,21 @@ impl Settings {
             memory_limit: None,
             ..self
         })
+    }
+
+    /// Only the arbiter knows that one of the `peers` holds no keys.
+    fn check_holders(&self) -> Result<(), SettingsError> {
+        let holders = self.quorums().members - 1;
+        let problem = if holders < 2 {
+            "peers: an arbiter needs two other members; list all three here, and on the others".to_owned()
+        } else if self.replica_count > holders {
+            format!(
+                "replica_count: an arbiter holds no keys, so {holders} copies are the most; lower it on all members"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(SettingsError::Invalid(problem))
     }
 
     /// Fails for one of two members whose quorum is `auto`. The operator gives such a pair an arbiter.
@@ -59,5 +78,13 @@ mod tests {
     fn the_error_of_a_pair_names_both_quorums_and_the_arbiter() {
         let error = Settings::load("{peers: ['b:3322']}").unwrap().settings.check_pair().unwrap_err().to_string();
         assert!(["With 1,", "With 2,", "--arbiter"].iter().all(|choice| error.contains(choice)), "{error}");
+    }
+
+    #[test]
+    fn an_arbiter_refuses_settings_that_count_it_as_a_holder() {
+        let problem = |text| Settings::load(text).unwrap().settings.for_arbiter().err().map(|error| error.to_string());
+        assert_eq!(problem("{peers: ['b:3322', 'c:3322']}"), None);
+        assert!(problem("{peers: ['b:3322', 'c:3322'], replica_count: 3}").unwrap().contains("2 copies are the most"));
+        assert!(problem("{peers: ['b:3322']}").unwrap().contains("list all three"));
     }
 }

@@ -125,7 +125,7 @@ impl Cluster {
             eviction: Eviction::Auto,
             bootstrap_timeout: Duration::from_millis(if spec.members == 1 { 500 } else { 10_000 }),
             repair: self.repair.clone(),
-            restore: self.world.disks.restore,
+            restore: self.world.disks.restore_on(host),
             near_cache: NearCacheConfig { ttl: Duration::from_millis(near_cache_ttl), hot_reads: 1 },
             total_reply_credit: spec.total_reply_credit,
             gather_backoff: 1,

@@ -28,7 +28,7 @@ impl Cluster {
 
     /// Loads a starting node's volume.
     pub(super) fn restore(&mut self, host: usize, node: &Node, clock: Clock) {
-        if self.world.disks.restore.is_none() {
+        if self.world.disks.restore_on(host).is_none() {
             return;
         }
         let disk = &self.world.disks.hosts[host];
@@ -63,7 +63,7 @@ impl Cluster {
 
     /// Performs a node's writes and erasures on its volume.
     pub(super) fn write(&mut self, host: usize, persist: Option<Persist>, erase: bool) {
-        if self.world.disks.restore.is_none() {
+        if self.world.disks.restore_on(host).is_none() {
             return;
         }
         if let Some(persist) = persist {
@@ -86,7 +86,7 @@ impl Cluster {
     /// Ends a process as SIGTERM does: it first writes a snapshot if it has a volume.
     pub(crate) fn shut_down(&mut self, host: usize) {
         let Some(node) = self.nodes.node(host) else { return };
-        if self.world.disks.restore.is_none() {
+        if self.world.disks.restore_on(host).is_none() {
             return self.crash(host);
         }
         if node.volume().has_departed() {

@@ -993,6 +993,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::arbiters::a_pair_survives_each_crash_and_its_arbiter_gets_no_copy",
     ),
     mutant("arbiter_keeps_the_cluster_open", "scenarios::arbiters::a_pair_closes_although_its_arbiter_stays"),
+    mutant(
+        "closing_needs_the_arbiters_volume",
+        "scenarios::arbiters::a_pair_keeps_its_keys_through_a_stop_although_its_arbiter_has_no_volume",
+    ),
     mutant("rebalancing_evicts_at_once", "scenarios::late_pods::a_change_of_zone_evicts_only_pages_after_repair_after"),
     mutant(
         "drain_ignores_the_sizes_of_partitions",

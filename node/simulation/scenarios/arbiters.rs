@@ -84,6 +84,22 @@ fn a_pair_closes_although_its_arbiter_stays() {
 }
 
 #[test]
+fn a_pair_keeps_its_keys_through_a_stop_although_its_arbiter_has_no_volume() {
+    for (seed, stopped) in [(8, &[0, 1][..]), (9, &[0, 1, ARBITER])] {
+        let mut cluster = pair(seed, true);
+        cluster.shut_down_gracefully(ARBITER);
+        cluster.world.disks.without_volume = Some(ARBITER);
+        cluster.start(ARBITER);
+        cluster.wait_until_healthy();
+        stopped.iter().for_each(|host| cluster.begin_leave(*host, Intent::Restart));
+        cluster.wait_until("the cluster is closed", |c| c.nodes.topology().is_some_and(|topology| topology.closed));
+        cluster.shut_down_together(stopped);
+        cluster.start_all(0..stopped.len());
+        assert_eq!(cluster.keys(), KEYS, "{}", cluster.trace());
+    }
+}
+
+#[test]
 fn no_history_with_an_arbiter_violates_an_invariant() {
     play_suite(200, |seed| {
         let spec = spec_of(seed);

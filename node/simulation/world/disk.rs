@@ -22,6 +22,8 @@ pub(crate) struct Disk {
 pub(crate) struct Disks {
     /// Which snapshots nodes may restore, or `None` if this cluster has no volumes.
     pub(crate) restore: Option<Restore>,
+    /// A host that has no volume, although the others have.
+    pub(crate) without_volume: Option<usize>,
     pub(crate) hosts: [Disk; HOSTS],
     pub(crate) writes: u64,
     /// The number of the write at which all hosts lose power, and whether that write still reaches the disk.
@@ -31,6 +33,10 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
+    pub(crate) fn restore_on(&self, host: usize) -> Option<Restore> {
+        self.restore.filter(|_| self.without_volume != Some(host))
+    }
+
     /// Writes, unless the power fails before that. Returns whether the power stays on.
     pub(crate) fn write(&mut self, write: impl FnOnce(&mut Self)) -> bool {
         self.writes += 1;

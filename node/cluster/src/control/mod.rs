@@ -655,7 +655,9 @@ impl Control {
         let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
         if self.missing.has_volumes && topology.is_closing() {
             let ready = self.reachability.ready_to_close(topology, cx.shared);
-            if topology.live().any(|member| self.reachability.reaches(member, cx.now()) && !ready.contains(&member.id))
+            if topology
+                .live_data_members()
+                .any(|member| self.reachability.reaches(member, cx.now()) && !ready.contains(&member.id))
             {
                 self.departure.closing_delayed = Some(cx.now());
             }

@@ -403,8 +403,11 @@ impl Next<'_> {
     /// soon as a quorum runs and a member stays.
     fn close_or_open(&mut self) {
         let topology = &self.topology;
-        let has_volumes = self.input.restore.is_some();
-        let are_ready = topology.live().all(|member| self.input.ready_to_close.contains(&member.id));
+        // Only members with a volume get ready, which tells an arbiter that lacks one.
+        let others_have_volumes =
+            !self.input.ready_to_close.is_empty() && !mutant!("closing_needs_the_arbiters_volume");
+        let has_volumes = self.input.restore.is_some() || others_have_volumes;
+        let are_ready = topology.live_data_members().all(|member| self.input.ready_to_close.contains(&member.id));
         let all_stop = topology.all_restart() && (topology.closed || are_ready);
         let lacks_quorum = topology.lacks_quorum() && !mutant!("exit_that_ends_the_quorum_leaves_the_cluster_open");
         if topology.live().next().is_some() {
