@@ -1,6 +1,6 @@
 //! Serves one client connection, which an `Upgrade` turns into a tunnel to the origin.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
 use hyper::{
     StatusCode,
@@ -27,6 +27,7 @@ use super::{
 /// too.
 pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    client: IpAddr,
     proxy: Arc<Proxy>,
     permit: OwnedSemaphorePermit,
 ) {
@@ -38,10 +39,10 @@ pub async fn serve_connection(
         let permits = Permits { _connection: permit.clone(), body_memory: Reservation::default() };
         // Boxed, so that an idle connection doesn't keep the memory of a request.
         Box::pin(async move {
-            let client = upgrade::on(&mut request);
-            let mut response = proxy.respond(request, permits).await;
+            let upgrade = upgrade::on(&mut request);
+            let mut response = proxy.respond(request, client, permits).await;
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                *tunnel.lock() = Some((client, upgrade::on(&mut response)));
+                *tunnel.lock() = Some((upgrade, upgrade::on(&mut response)));
             }
             Ok::<_, Infallible>(response)
         })

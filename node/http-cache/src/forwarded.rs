@@ -5,6 +5,8 @@
 //! A client's address can't be in the key, and without one the origin would see only the private address of this pod,
 //! and might trust it. So it is replaced by that of an [outsider](OUTSIDER).
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use hyper::{
     HeaderMap,
     header::{self, HeaderName, HeaderValue},
@@ -31,6 +33,7 @@ pub(crate) const PUBLIC_ADDRESS: [&str; 10] = [
 /// A public address of no client: a sink of the AS112 project (RFC 7534). Python takes the ranges for
 /// documentation as private.
 const OUTSIDER: &str = "192.175.48.1";
+const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// Headers with a client's address, besides `Forwarded`.
 const CLIENT_ADDRESS: [&str; 14] = [
     "cf-connecting-ip",
@@ -66,6 +69,31 @@ pub(crate) fn is_client_address(name: &str) -> bool {
 /// Whether a proxy has passed the address of its client on.
 pub(crate) fn names_client(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| is_client_address(name.as_str())) || forwarded_parameter(headers, "for").is_some()
+}
+
+/// Appends a public `client` to `X-Forwarded-For`. No ingress may have named it, and the origin would then see only the
+/// private address of this pod.
+pub(crate) fn name_outsider(headers: &mut HeaderMap, client: IpAddr) {
+    if is_private(client) {
+        return;
+    }
+    let client = client.to_canonical().to_string();
+    let route: Vec<&[u8]> = members(headers, X_FORWARDED_FOR).chain([client.as_bytes()]).collect();
+    if let Ok(route) = HeaderValue::from_bytes(&route.join(&b", "[..])) {
+        headers.insert(X_FORWARDED_FOR, route);
+    }
+}
+
+fn is_private(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(it) => it.is_private() || it.is_loopback() || it.is_link_local() || is_shared(it),
+        IpAddr::V6(it) => it.is_unique_local() || it.is_loopback() || it.is_unicast_link_local(),
+    }
+}
+
+/// Some clusters give their pods addresses in 100.64.0.0/10 (RFC 6598).
+fn is_shared(address: Ipv4Addr) -> bool {
+    matches!(address.octets(), [100, 64..128, ..])
 }
 
 /// Removes the headers that would get around the key or the base path. CGI and WSGI servers take `X_Forwarded_Host` for
@@ -197,5 +225,22 @@ mod tests {
         let base = BaseUrl::parse("http://origin").unwrap();
         PublicAddress::of(&HeaderMap::new()).rewrite_locations(&mut response, &base);
         assert_eq!(response[header::LOCATION].as_bytes(), "/grüße".as_bytes());
+    }
+
+    #[test]
+    fn only_a_public_client_is_added_to_the_route() {
+        for (client, sent, expected) in [
+            ("9.9.9.9", None, Some("9.9.9.9")),
+            ("::ffff:9.9.9.9", Some("10.0.0.1"), Some("10.0.0.1, 9.9.9.9")),
+            ("2620:fe::9", None, Some("2620:fe::9")),
+            ("10.1.2.3", Some("9.9.9.9"), Some("9.9.9.9")),
+            ("100.64.0.1", None, None),
+            ("::ffff:127.0.0.1", None, None),
+            ("fd00::1", None, None),
+        ] {
+            let mut headers = HeaderMap::from_iter(sent.map(|it| (X_FORWARDED_FOR, HeaderValue::from_static(it))));
+            name_outsider(&mut headers, client.parse().unwrap());
+            assert_eq!(headers.get(X_FORWARDED_FOR).map(|it| it.to_str().unwrap()), expected, "{client}");
+        }
     }
 }

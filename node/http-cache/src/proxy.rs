@@ -1,6 +1,7 @@
 //! Checks each request, and routes it to the cluster, to the fallback cache, or directly to the origin.
 
 use std::{
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -80,7 +81,12 @@ impl Proxy {
         self.upstream.url().to_string()
     }
 
-    pub(crate) async fn respond(&self, request: Request<Incoming>, mut permits: Permits) -> Response<Body> {
+    pub(crate) async fn respond(
+        &self,
+        request: Request<Incoming>,
+        client: IpAddr,
+        mut permits: Permits,
+    ) -> Response<Body> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let (mut parts, body) = request.into_parts();
         let base = self.upstream.url();
@@ -92,6 +98,7 @@ impl Proxy {
         }
         hop_by_hop::remove_except_upgrade(&mut parts.headers);
         forwarded::remove_overrides(&mut parts.headers, base);
+        forwarded::name_outsider(&mut parts.headers, client);
         let body = match self.read_body(&mut parts, body, &mut permits).await {
             Ok(body) => body,
             Err(response) => return response,

@@ -154,7 +154,8 @@ async fn a_response_that_is_stored_just_after_a_change_does_not_stay() {
         let connections = Arc::new(Semaphore::new(10));
         loop {
             let permit = connections.clone().acquire_owned().await.unwrap();
-            tokio::spawn(serve_connection(listener.accept().await.unwrap().0, proxy.clone(), permit));
+            let (stream, client) = listener.accept().await.unwrap();
+            tokio::spawn(serve_connection(stream, client.ip(), proxy.clone(), permit));
         }
     });
     assert_eq!(request(port, "GET").await, "0");
@@ -177,7 +178,8 @@ async fn a_request_keeps_its_permit_and_its_memory_after_its_client_has_disconne
         let proxy = Arc::new(Proxy::new(origin, Arc::new(SlowStorage::default()), resources).unwrap());
         let connections = Arc::new(Semaphore::new(1));
         let (mut client, stream) = tokio::io::duplex(1 << 20);
-        let serving = tokio::spawn(serve_connection(stream, proxy, connections.clone().try_acquire_owned().unwrap()));
+        let permit = connections.clone().try_acquire_owned().unwrap();
+        let serving = tokio::spawn(serve_connection(stream, [127, 0, 0, 1].into(), proxy, permit));
         let head =
             format!("POST / HTTP/1.1\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n", body.len());
         client.write_all((head + &body).as_bytes()).await.unwrap();

@@ -167,7 +167,8 @@ impl OriginPorts {
                     // A tunnel has no idle timeout that would notice a vanished client.
                     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE));
                     let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
-                    let serve = |stream, _| async move { serve_client(stream, &gate, proxy, permit).await };
+                    let serve =
+                        move |stream, _| async move { serve_client(stream, client, &gate, proxy, permit).await };
                     self.threads.serve(&mut connections, stream, serve).await;
                 }
                 Err(error) => {
@@ -181,7 +182,13 @@ impl OriginPorts {
 }
 
 /// `proxy` is `None` for a client that protected mode refuses, and `permit` for one above the connection limit.
-async fn serve_client(stream: TcpStream, gate: &Gate, proxy: Option<Arc<Proxy>>, permit: Option<OwnedSemaphorePermit>) {
+async fn serve_client(
+    stream: TcpStream,
+    client: SocketAddr,
+    gate: &Gate,
+    proxy: Option<Arc<Proxy>>,
+    permit: Option<OwnedSemaphorePermit>,
+) {
     let is_served = proxy.is_some() && permit.is_some();
     let mut stream = MeteredSocket::new(stream, &gate.login_budget);
     if !is_served {
@@ -201,7 +208,7 @@ async fn serve_client(stream: TcpStream, gate: &Gate, proxy: Option<Arc<Proxy>>,
     };
     let Some(proxy) = proxy else { return deny(stream, DENIED).await };
     match permit {
-        Some(permit) => serve_connection(stream, proxy, permit).await,
+        Some(permit) => serve_connection(stream, client.ip(), proxy, permit).await,
         None => timeout(REFUSE_TIMEOUT, refuse_connection(stream)).await.unwrap_or_default(),
     }
 }
