@@ -203,10 +203,10 @@ impl Headroom {
         self.scale.limit
     }
 
-    /// Whether the process may grow in huge pages. The freed parts of such a page leave the resident memory, but count
-    /// for the container until the kernel splits the page. So all of them must fit into the headroom that a cut leaves.
+    /// Whether the process may grow in huge pages. The freed parts of such a page leave the resident memory, but still
+    /// take memory, and a container is OOM-killed for them. Without a container, all must fit into the headroom.
     pub fn can_afford_huge_pages(&self, resident: u64) -> bool {
-        resident < self.scale.limit - self.scale.at(CUT_ABOVE)
+        !self.has_container_limit && resident < self.scale.limit - self.scale.at(CUT_ABOVE)
     }
 
     /// Whether a growth of the process by `bytes` is enough for another cut.
@@ -549,7 +549,9 @@ mod tests {
         let at = |resident| (headroom.is_short(resident), headroom.is_near_limit(resident));
         assert_eq!([850, 851, 920, 921].map(at), [(false, false), (true, false), (true, false), (true, true)]);
         assert_eq!([2, 3].map(|bytes| headroom.is_growth(bytes)), [false, true]);
-        let small = Headroom::new(256 << 20, 160 << 20);
+        let mut small = Headroom::new(256 << 20, 160 << 20);
+        assert!(!small.can_afford_huge_pages(0));
+        small.follow_container(None, 0, 0, Millis(0));
         assert_eq!([38, 39].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
     }
 

@@ -78,7 +78,7 @@ fn implied_limit(max_bytes: u64) -> u64 {
     max_bytes.saturating_add(headroom_beside(max_bytes).max(MIN_BESIDE_ENTRIES))
 }
 
-fn container_limit() -> Option<u64> {
+pub(crate) fn container_limit() -> Option<u64> {
     Cgroups::open().limit().ok().flatten()
 }
 

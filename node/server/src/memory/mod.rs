@@ -7,7 +7,7 @@
 
 pub mod allocator;
 mod defrag;
-mod huge_pages;
+pub(crate) mod huge_pages;
 pub mod limit;
 pub mod read_throttle;
 pub(crate) mod watch;

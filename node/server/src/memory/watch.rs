@@ -12,7 +12,7 @@ use tokio::{sync::watch, task::yield_now, time::timeout};
 use super::{
     allocator::return_free_memory,
     defrag::{Defrag, Slice},
-    huge_pages::HugePages,
+    huge_pages,
     limit::{Cgroups, MemoryLimits, process_limit, resident_anonymous},
     read_throttle::ReadThrottle,
 };
@@ -49,7 +49,6 @@ pub(crate) struct Watch {
     cgroups: Cgroups,
     settings: watch::Receiver<Settings>,
     headroom: Headroom,
-    huge_pages: HugePages,
     defrag: Defrag,
     /// Resident memory after free memory was last returned. `returned` is the time of that.
     held: u64,
@@ -87,7 +86,6 @@ impl Watch {
             cgroups: Cgroups::open(),
             settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
-            huge_pages: HugePages::default(),
             defrag: Defrag::new(),
             held: 0,
             returned: Millis::default(),
@@ -116,8 +114,9 @@ impl Watch {
         let of_connections = self.port.connection_count() * CONNECTION_BYTES;
         let mut resident = resident_anonymous() + of_connections;
         self.follow_limits(resident, now);
-        self.huge_pages
-            .allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().routing().is_receiving_copies);
+        huge_pages::allow(
+            self.headroom.can_afford_huge_pages(resident) && !self.engine.node().routing().is_receiving_copies,
+        );
         let is_short = self.headroom.is_short(resident);
         let grew = self.headroom.is_growth(resident.saturating_sub(self.held));
         let is_due = now >= self.returned + RETURN_EVERY;

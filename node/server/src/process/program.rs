@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     log::{self, LogFilter},
-    memory::{allocator, limit::MemoryLimits},
+    memory::{
+        allocator, huge_pages,
+        limit::{MemoryLimits, container_limit},
+    },
     open_files, panics,
     security::init_secrets,
     threads,
@@ -70,6 +73,7 @@ fn check_config(file: &Path) -> anyhow::Result<()> {
 
 fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     allocator::tune();
+    huge_pages::allow(container_limit().is_none());
     // For expiry, eviction, HTTP and the admin service. Connections and heartbeats have threads of their own.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     // As early as possible: under `docker run` the node is PID 1, which loses a signal that arrives before its handler.

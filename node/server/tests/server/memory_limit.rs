@@ -265,10 +265,10 @@ mod as_root {
             });
         };
         write_on_all_threads(1800 << 20, 1900);
-        // Partly freed ones would take the container to its limit unnoticed.
+        // Partly freed ones would take the container to its limit unnoticed. The allocator takes a few at the start.
         let assert_few_huge_pages = |process: &Process| {
             let bytes = process.huge_page_memory();
-            assert!(bytes < max_bytes / 4, "{} MiB are in huge pages", bytes / MIB);
+            assert!(bytes <= 8 * MIB, "{} MiB are in huge pages", bytes / MIB);
         };
         assert_few_huge_pages(&process);
 
