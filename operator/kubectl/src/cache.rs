@@ -29,6 +29,7 @@ use crate::{
     kubernetes::Kubernetes,
     login::{self, ConnectionUse, LoginFlags, PASSWORD_VARIABLE},
     output::mask::mask_activity,
+    stats_reply,
 };
 
 /// A connection to a client port, with TLS if the cache requires it.
@@ -38,7 +39,6 @@ type ClientStream = Either<DuplexStream, TlsStream<DuplexStream>>;
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pod on a lost machine must not delay the report about the other pods for long.
 const POD_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_STATS_BYTES: usize = 16 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct CacheName {
@@ -147,9 +147,8 @@ impl Cache {
             let request = Request::get("/_stats").header(header::HOST, "localhost").body(Empty::<Bytes>::new())?;
             let response = sender.send_request(request).await.context("the HTTP port does not answer")?;
             ensure!(response.status().is_success(), "/_stats returns {}", response.status());
-            let body = Limited::new(response.into_body(), MAX_STATS_BYTES).collect().await;
-            let body = body.map_err(|error| anyhow!(error))?.to_bytes();
-            serde_json::from_slice(&body).context("cannot parse /_stats: use the plugin version that matches the nodes")
+            let body = Limited::new(response.into_body(), stats_reply::MAX_BYTES).collect().await;
+            stats_reply::parse(&body.map_err(|error| anyhow!(error))?.to_bytes())
         };
         timeout(POD_TIMEOUT, read).await.map_err(|_| anyhow!("no answer in {POD_TIMEOUT:?}"))?
     }

@@ -7,7 +7,7 @@
 //! - [`cache`]: finds a CacheCluster and connects to its pods, as `kubectl port-forward` does, with a [`login`];
 //! - [`source_cache`], [`loaded_keys`] and [`replies`]: what `migrate` and `warm` have in common;
 //! - [`input`] and [`manifests`]: read text files, and each CacheCluster in them;
-//! - [`snapshot`]: the state of a cache at one moment;
+//! - [`snapshot`]: the state of a cache at one moment, with the [`stats_reply`] of each pod;
 //! - [`diagnosis`]: turns snapshots into findings, without IO;
 //! - [`output`]: tables, colours, JSON and YAML.
 
@@ -31,6 +31,7 @@ mod report;
 mod snapshot;
 mod source_cache;
 mod sql;
+mod stats_reply;
 mod status;
 mod top;
 mod warm;
