@@ -1,3 +1,167 @@
+cc-relay:
+  metadata:
+    annotations:
+      cache.mizuya.dev/settings: 086cc5972f1edec1
+    labels:
+      app.kubernetes.io/component: node
+      app.kubernetes.io/instance: relay
+      app.kubernetes.io/managed-by: mizuya-operator
+      app.kubernetes.io/name: mizuya
+  spec:
+    automountServiceAccountToken: false
+    containers:
+    - args:
+      - --config
+      - /etc/mizuya/settings.yaml
+      env:
+      - name: POD_NAME
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
+      - name: MIZUYA_MACHINE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: spec.nodeName
+      - name: MIZUYA_NAME
+        value: $(POD_NAME).relay-peers.$(POD_NAMESPACE).svc
+      - name: MIZUYA_ZONE_FILE
+        value: /etc/mizuya/zone
+      image: node:1
+      imagePullPolicy: IfNotPresent
+      livenessProbe:
+        failureThreshold: 6
+        httpGet:
+          path: /healthz
+          port: 8080
+        periodSeconds: 5
+        timeoutSeconds: 5
+      name: node
+      ports:
+      - containerPort: 3320
+        name: redis
+        protocol: TCP
+      - containerPort: 3322
+        name: peer
+        protocol: TCP
+      - containerPort: 3322
+        name: gossip
+        protocol: UDP
+      - containerPort: 8080
+        name: http
+        protocol: TCP
+      readinessProbe:
+        failureThreshold: 3
+        httpGet:
+          path: /readyz
+          port: 8080
+        periodSeconds: 1
+        timeoutSeconds: 5
+      resources:
+        limits:
+          memory: 256Mi
+        requests:
+          cpu: 50m
+          memory: 256Mi
+      securityContext:
+        allowPrivilegeEscalation: false
+        capabilities:
+          drop:
+          - ALL
+        readOnlyRootFilesystem: true
+      startupProbe:
+        failureThreshold: 60
+        httpGet:
+          path: /healthz
+          port: 8080
+        periodSeconds: 1
+        timeoutSeconds: 5
+      volumeMounts:
+      - mountPath: /etc/mizuya
+        name: config
+        readOnly: true
+      - mountPath: /etc/mizuya-users
+        name: users
+        readOnly: true
+    enableServiceLinks: false
+    securityContext:
+      runAsNonRoot: true
+      seccompProfile:
+        type: RuntimeDefault
+    serviceAccountName: relay
+    shareProcessNamespace: true
+    terminationGracePeriodSeconds: 300
+    tolerations:
+    - effect: NoExecute
+      key: node.kubernetes.io/not-ready
+      operator: Exists
+      tolerationSeconds: 30
+    - effect: NoExecute
+      key: node.kubernetes.io/unreachable
+      operator: Exists
+      tolerationSeconds: 30
+    topologySpreadConstraints:
+    - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
+        matchLabels:
+          app.kubernetes.io/component: node
+          app.kubernetes.io/instance: relay
+          app.kubernetes.io/managed-by: mizuya-operator
+          app.kubernetes.io/name: mizuya
+      maxSkew: 1
+      topologyKey: topology.kubernetes.io/zone
+      whenUnsatisfiable: ScheduleAnyway
+    - labelSelector:
+        matchExpressions:
+        - key: cache.mizuya.dev/surge
+          operator: DoesNotExist
+        matchLabels:
+          app.kubernetes.io/component: node
+          app.kubernetes.io/instance: relay
+          app.kubernetes.io/managed-by: mizuya-operator
+          app.kubernetes.io/name: mizuya
+      maxSkew: 1
+      topologyKey: kubernetes.io/hostname
+      whenUnsatisfiable: ScheduleAnyway
+    volumes:
+    - name: config
+      projected:
+        defaultMode: 292
+        sources:
+        - configMap:
+            items:
+            - key: settings.yaml
+              path: settings.yaml
+            name: relay-settings
+        - secret:
+            items:
+            - key: ca.crt
+              path: security/ca.crt
+            - key: tls.crt
+              path: security/tls.crt
+            - key: tls.key
+              path: security/tls.key
+            - key: gossip.key
+              path: security/gossip.key
+            name: relay-security
+        - downwardAPI:
+            items:
+            - fieldRef:
+                apiVersion: v1
+                fieldPath: metadata.annotations['cache.mizuya.dev/zone']
+              path: zone
+    - name: users
+      secret:
+        defaultMode: 292
+        secretName: relay-password
 larger:
   metadata:
     annotations:
