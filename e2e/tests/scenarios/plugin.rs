@@ -24,7 +24,7 @@ const HOT_KEY: &str = "product:bestseller";
 const BIG_KEY: &str = "catalog:everything";
 const USELESS_PREFIX: &str = "audit:";
 const EXPIRING_PREFIX: &str = "quote:";
-const SLOW_SCRIPT: &str = "for i = 1, 1e9 do end";
+const SLOW_SCRIPT: &str = "for i = 1, 1e9 do end -- Xk3vT9qLm2Zp8RwB";
 
 #[test]
 fn plugin_finds_the_faults_of_a_cache_and_who_uses_it() {
@@ -187,7 +187,7 @@ async fn completion_knows_the_caches(scenario: &Scenario) -> Result<()> {
 
 async fn top_finds_what_was_planted(scenario: &Scenario) -> Result<()> {
     let findings = async || {
-        let top = plugin_json(scenario, "top --interval 1s").await?;
+        let top = plugin_json(scenario, "top --interval 1s --unmask").await?;
         let items = |list: &str| top[list].as_array().into_iter().flatten();
         let useless: Vec<&Value> =
             items("prefixes").filter(|it| it["waste"] == "NeverRead").map(|it| &it["prefix"]).collect();
@@ -204,6 +204,8 @@ async fn top_finds_what_was_planted(scenario: &Scenario) -> Result<()> {
     let expected =
         json!({ "hot": HOT_KEY, "big": BIG_KEY, "useless": [USELESS_PREFIX], "slow": true, "pods": 3, "rates": true });
     wait_for_text(&[&expected.to_string()], findings).await?;
+    let masked = plugin_json(scenario, "top --interval 1s").await?.to_string();
+    ensure!(masked.contains("do end -- Xk3v…") && !masked.contains(SLOW_SCRIPT), "{masked}");
 
     let refused = plugin(scenario, "top --interval 1s --cache-user default").await?.stdout;
     ensure!(

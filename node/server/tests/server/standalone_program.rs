@@ -16,6 +16,16 @@ fn cc_relay_file(name: &str) -> String {
     fs::read_to_string(shipped(&format!("cc-relay/{name}"))).unwrap()
 }
 
+#[test]
+fn the_compose_files_publish_their_ports_on_loopback_only() {
+    for sample in ["two-nodes", "three-nodes"] {
+        let text = fs::read_to_string(shipped(&format!("{sample}/compose"))).unwrap();
+        let lists = text.lines().filter_map(|line| line.trim().strip_prefix("ports:"));
+        let ports: Vec<&str> = lists.flat_map(|list| list.split(',')).collect();
+        assert!(!ports.is_empty() && ports.iter().all(|port| port.contains("\"127.0.0.1:")), "{ports:?}");
+    }
+}
+
 /// Returns a network whose secrets the program has created, as in the instructions.
 fn network_with_secrets() -> Network {
     let network = Network::default();
