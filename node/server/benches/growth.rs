@@ -155,6 +155,7 @@ fn planning(topology: &Topology) -> Row {
     let joiner = Joiner {
         machine: String::new(),
         is_arbiter: false,
+        has_volume: false,
         generation: Generation(9_999),
         client_port: 3320,
         peer_port: 3322,

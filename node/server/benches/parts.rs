@@ -132,6 +132,7 @@ fn topology() -> Topology {
     let member = |number: u32| Member {
         machine: String::new(),
         is_arbiter: false,
+        has_volume: false,
         past: Past::default(),
         id: MemberId(number),
         name: MemberName::from(format!("sessions-{number}.sessions-peers.default.svc").as_str()),

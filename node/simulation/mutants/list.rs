@@ -994,8 +994,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant("arbiter_keeps_the_cluster_open", "scenarios::arbiters::a_pair_closes_although_its_arbiter_stays"),
     mutant(
-        "closing_needs_the_arbiters_volume",
-        "scenarios::arbiters::a_pair_keeps_its_keys_through_a_stop_although_its_arbiter_has_no_volume",
+        "arbiter_knows_only_its_own_volume",
+        "scenarios::arbiters::an_arbiter_without_a_volume_waits_for_the_volume_that_has_the_last_writes",
     ),
     mutant("rebalancing_evicts_at_once", "scenarios::late_pods::a_change_of_zone_evicts_only_pages_after_repair_after"),
     mutant(

@@ -26,6 +26,15 @@ fn pair(seed: u64, has_volumes: bool) -> Cluster {
     cluster
 }
 
+fn pair_whose_arbiter_has_no_volume(seed: u64) -> Cluster {
+    let mut cluster = pair(seed, true);
+    cluster.shut_down_gracefully(ARBITER);
+    cluster.world.disks.without_volume = Some(ARBITER);
+    cluster.start(ARBITER);
+    cluster.wait_until_healthy();
+    cluster
+}
+
 fn has_lease(cluster: &Cluster, host: usize) -> bool {
     cluster.nodes.node(host).is_some_and(|node| node.has_lease(cluster.clock(host).now))
 }
@@ -86,17 +95,25 @@ fn a_pair_closes_although_its_arbiter_stays() {
 #[test]
 fn a_pair_keeps_its_keys_through_a_stop_although_its_arbiter_has_no_volume() {
     for (seed, stopped) in [(8, &[0, 1][..]), (9, &[0, 1, ARBITER])] {
-        let mut cluster = pair(seed, true);
-        cluster.shut_down_gracefully(ARBITER);
-        cluster.world.disks.without_volume = Some(ARBITER);
-        cluster.start(ARBITER);
-        cluster.wait_until_healthy();
+        let mut cluster = pair_whose_arbiter_has_no_volume(seed);
         stopped.iter().for_each(|host| cluster.begin_leave(*host, Intent::Restart));
         cluster.wait_until("the cluster is closed", |c| c.nodes.topology().is_some_and(|topology| topology.closed));
         cluster.shut_down_together(stopped);
         cluster.start_all(0..stopped.len());
         assert_eq!(cluster.keys(), KEYS, "{}", cluster.trace());
     }
+}
+
+#[test]
+fn an_arbiter_without_a_volume_waits_for_the_volume_that_has_the_last_writes() {
+    let mut cluster = pair_whose_arbiter_has_no_volume(10);
+    cluster.shut_down_gracefully(1);
+    cluster.write_keys(KEYS..2 * KEYS, "2");
+    cluster.shut_down_gracefully(0);
+    cluster.start(1);
+    cluster.run_for(90_000);
+    cluster.start_all(0..1);
+    assert_eq!(cluster.keys(), 2 * KEYS, "{}", cluster.trace());
 }
 
 #[test]

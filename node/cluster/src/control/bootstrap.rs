@@ -46,6 +46,7 @@ pub(crate) fn joiner(hello: &Hello) -> Joiner {
         zone: hello.zone.clone(),
         machine: hello.machine.clone(),
         is_arbiter: hello.is_arbiter,
+        has_volume: hello.has_volume,
         protocols: hello.protocols,
     }
 }
@@ -204,6 +205,7 @@ impl Bootstrap<'_> {
             zone: String::new(),
             machine: String::new(),
             is_arbiter: false,
+            has_volume: false,
             ..joiner(&self.own)
         };
         unknown.member(id, name, MemberState::Down)

@@ -19,8 +19,16 @@ use mizuya_settings::Restore;
 use mizuya_store::{clock::Millis, partition::Partition};
 
 use super::{
-    Sender, change_requests::ReceivedRequests, handshake::Handshakes, inventory::Inventory, liveness::Liveness,
-    loopback::Loopback, missing::MissingMembers, reachability::Reachability, recovery::Absences, volume::Volume,
+    Sender,
+    change_requests::ReceivedRequests,
+    handshake::Handshakes,
+    inventory::Inventory,
+    liveness::Liveness,
+    loopback::Loopback,
+    missing::{MissingMembers, restore_policy},
+    reachability::Reachability,
+    recovery::Absences,
+    volume::Volume,
 };
 use crate::{
     call::CallContext,
@@ -186,7 +194,7 @@ impl Coordinator {
             in_sync: requests.in_sync.keys().copied().collect(),
             lost: requests.lost.iter().map(|(claim, (lost, _))| (*claim, *lost)).collect(),
             wanted: requests.wanted.keys().copied().collect(),
-            restore: config.restore,
+            restore: restore_policy(config, topology),
             returned: local.returned(topology, config),
             memory: self.memory.0.clone(),
             allows_eviction: local.missing.policy.allows_eviction,

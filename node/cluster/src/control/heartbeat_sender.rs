@@ -5,7 +5,7 @@ use std::time::Duration;
 use mizuya_settings::Timing;
 use mizuya_store::clock::Millis;
 
-use super::{heartbeats::stamp, reachability::Reachability};
+use super::{heartbeats::stamp, missing::restore_policy, reachability::Reachability};
 use crate::{
     call::CallContext,
     membership::member::Member,
@@ -55,7 +55,7 @@ impl HeartbeatSender {
         let to_all = topology.all_vote()
             || topology.size() <= cx.shared.config.max_voters.0
             || is_alone
-            || cx.shared.config.restore.is_some() && topology.is_closing()
+            || topology.is_closing() && restore_policy(&cx.shared.config, topology).is_some()
             || cx.now() >= self.next_report;
         if to_all {
             self.next_report = cx.now() + REPORT_INTERVAL;

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use mizuya_settings::Restore;
 use mizuya_store::clock::Millis;
 
 use crate::{
@@ -42,6 +43,14 @@ pub(crate) struct MissingMembers {
     next_member: u32,
 }
 
+/// Returns the policy for snapshots by which this member decides, or `None` in a cluster without volumes. An arbiter
+/// decides about the volumes of the others, even if it has none (rule T16, arbiters).
+pub(super) fn restore_policy(config: &Config, topology: &Topology) -> Option<Restore> {
+    let follows_others = config.identity.is_arbiter && !mutant!("arbiter_knows_only_its_own_volume");
+    let others_have_volumes = follows_others && topology.data_members().any(|member| member.has_volume);
+    config.restore.or(others_have_volumes.then_some(Restore::Strict))
+}
+
 impl MissingMembers {
     pub(super) fn new(config: &Config, now: Millis) -> Self {
         Self { policy: config.repair.clone(), has_volumes: config.restore.is_some(), ticked: now, ..Self::default() }
@@ -54,6 +63,7 @@ impl MissingMembers {
         uses_volume: impl Fn(&Member) -> bool,
         cx: &CallContext<'_>,
     ) {
+        self.has_volumes = restore_policy(&cx.shared.config, topology).is_some();
         let now = cx.now();
         let passed = Duration::from_millis(now.since(std::mem::replace(&mut self.ticked, now))).min(LONGEST_TICK);
         let missing = topology.members.iter().filter(|member| !member.state.is_live() || ended.contains(&member.id));

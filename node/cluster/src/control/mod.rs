@@ -363,6 +363,7 @@ impl Control {
             joining: self.wants_to_join(),
             machine: identity.machine.clone(),
             is_arbiter: identity.is_arbiter,
+            has_volume: config.restore.is_some(),
             rejoins: self.departure.rejoins,
             loading: self.volume.is_loading,
             protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
@@ -655,9 +656,7 @@ impl Control {
         let Some(topology) = self.voter.committed().filter(|_| self.departure.has_begun()) else { return };
         if self.missing.has_volumes && topology.is_closing() {
             let ready = self.reachability.ready_to_close(topology, cx.shared);
-            if topology
-                .live_data_members()
-                .any(|member| self.reachability.reaches(member, cx.now()) && !ready.contains(&member.id))
+            if topology.live().any(|member| self.reachability.reaches(member, cx.now()) && !ready.contains(&member.id))
             {
                 self.departure.closing_delayed = Some(cx.now());
             }

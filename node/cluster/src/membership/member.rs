@@ -136,6 +136,7 @@ pub struct Member {
     pub machine: String,
     /// The member only votes: it holds no partition, and has no clients (rule T16, arbiters).
     pub is_arbiter: bool,
+    pub has_volume: bool,
     pub past: Past,
 }
 

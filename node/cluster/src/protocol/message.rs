@@ -83,6 +83,7 @@ pub struct Hello {
     /// Empty when unknown.
     pub machine: String,
     pub is_arbiter: bool,
+    pub has_volume: bool,
     /// How often this generation has been declared down. Each time, `saved` changes (rule U2, rejoining).
     pub rejoins: u32,
     /// The sender is loading its snapshot, and will join afterwards.

@@ -185,6 +185,7 @@ mod tests {
             zone: (number % zones).to_string(),
             machine: String::new(),
             is_arbiter: false,
+            has_volume: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

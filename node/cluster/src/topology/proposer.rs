@@ -220,6 +220,7 @@ mod tests {
             zone: String::new(),
             machine: String::new(),
             is_arbiter: false,
+            has_volume: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

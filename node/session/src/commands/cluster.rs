@@ -74,6 +74,7 @@ fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
         client_port: endpoint.port,
         state: MemberState::Active,
         is_arbiter: false,
+        has_volume: false,
         ..topology.members.first()?.clone()
     };
     let copy = Copy::new(member.id, SyncState::InSync, 0);

@@ -38,6 +38,7 @@ fn topology() -> Topology {
         zone: String::new(),
         machine: String::new(),
         is_arbiter: false,
+        has_volume: false,
         past: Past::default(),
         protocols: ProtocolRange::SUPPORTED,
     };
@@ -103,6 +104,7 @@ fn hello(name: &MemberName, generation: u64) -> Hello {
         zone: String::new(),
         machine: String::new(),
         is_arbiter: false,
+        has_volume: false,
         rejoins: 0,
         loading: false,
         topology: None,

@@ -290,6 +290,7 @@ fn hello_out(hello: Hello) -> wire::Hello {
         served_lately: hello.served_lately,
         machine: hello.machine,
         is_arbiter: hello.is_arbiter,
+        has_volume: hello.has_volume,
         rejoins: hello.rejoins,
         loading: hello.loading,
     }
@@ -319,6 +320,7 @@ fn hello_in(hello: wire::Hello) -> Result<Hello, Malformed> {
         served_lately: hello.served_lately,
         machine: hello.machine,
         is_arbiter: hello.is_arbiter,
+        has_volume: hello.has_volume,
         rejoins: hello.rejoins,
         loading: hello.loading,
     })

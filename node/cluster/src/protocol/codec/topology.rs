@@ -135,6 +135,7 @@ fn member_out(member: &Member) -> wire::Member {
         without_vote: !member.has_vote,
         machine: member.machine.clone(),
         is_arbiter: member.is_arbiter,
+        has_volume: member.has_volume,
         past_ids: member.past.ids.iter().map(|id| id.0).collect(),
         rejoins: member.past.rejoins,
         has_left: member.past.has_left,
@@ -155,6 +156,7 @@ fn member_in(member: wire::Member) -> Result<Member, Malformed> {
         protocols: protocols_in(member.protocols)?,
         machine: member.machine,
         is_arbiter: member.is_arbiter,
+        has_volume: member.has_volume,
         past: Past {
             ids: member.past_ids.into_iter().map(MemberId).collect(),
             rejoins: member.rejoins,

@@ -54,6 +54,7 @@ pub struct Joiner {
     pub zone: String,
     pub machine: String,
     pub is_arbiter: bool,
+    pub has_volume: bool,
     pub protocols: ProtocolRange,
 }
 
@@ -71,6 +72,7 @@ impl Joiner {
             zone: self.zone.clone(),
             machine: self.machine.clone(),
             is_arbiter: self.is_arbiter,
+            has_volume: self.has_volume,
             past: Past::default(),
             protocols: self.protocols,
         }
@@ -403,11 +405,8 @@ impl Next<'_> {
     /// soon as a quorum runs and a member stays.
     fn close_or_open(&mut self) {
         let topology = &self.topology;
-        // Only members with a volume get ready, which tells an arbiter that lacks one.
-        let others_have_volumes =
-            !self.input.ready_to_close.is_empty() && !mutant!("closing_needs_the_arbiters_volume");
-        let has_volumes = self.input.restore.is_some() || others_have_volumes;
-        let are_ready = topology.live_data_members().all(|member| self.input.ready_to_close.contains(&member.id));
+        let has_volumes = self.input.restore.is_some();
+        let are_ready = topology.live().all(|member| self.input.ready_to_close.contains(&member.id));
         let all_stop = topology.all_restart() && (topology.closed || are_ready);
         let lacks_quorum = topology.lacks_quorum() && !mutant!("exit_that_ends_the_quorum_leaves_the_cluster_open");
         if topology.live().next().is_some() {

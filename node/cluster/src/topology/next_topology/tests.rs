@@ -14,6 +14,7 @@ fn joiner(generation: u64, zone: &str) -> Joiner {
         zone: zone.to_owned(),
         machine: String::new(),
         is_arbiter: false,
+        has_volume: false,
         protocols: ProtocolRange::SUPPORTED,
     }
 }
@@ -41,6 +42,7 @@ impl Cluster {
             zone: zone(number),
             machine: String::new(),
             is_arbiter: false,
+            has_volume: false,
             past: Past::default(),
             protocols: ProtocolRange::SUPPORTED,
         };

@@ -20,6 +20,7 @@ fn member(id: u32, name: &str, state: MemberState) -> Member {
         zone: String::new(),
         machine: String::new(),
         is_arbiter: false,
+        has_volume: false,
         past: Past::default(),
         protocols: ProtocolRange::SUPPORTED,
     }
