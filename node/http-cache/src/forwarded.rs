@@ -5,7 +5,7 @@
 //! A client's address can't be in the key, and without one the origin would see only the private address of this pod,
 //! and might trust it. So it is replaced by that of an [outsider](OUTSIDER).
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use hyper::{
     HeaderMap,
@@ -33,7 +33,6 @@ pub(crate) const PUBLIC_ADDRESS: [&str; 10] = [
 /// A public address of no client: a sink of the AS112 project (RFC 7534). Python takes the ranges for
 /// documentation as private.
 const OUTSIDER: &str = "192.175.48.1";
-const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// Headers with a client's address, besides `Forwarded`.
 const CLIENT_ADDRESS: [&str; 14] = [
     "cf-connecting-ip",
@@ -71,29 +70,37 @@ pub(crate) fn names_client(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| is_client_address(name.as_str())) || forwarded_parameter(headers, "for").is_some()
 }
 
-/// Appends a public `client` to `X-Forwarded-For`. No ingress may have named it, and the origin would then see only the
-/// private address of this pod.
+/// Keeps a `client` with a public address from passing for an insider. Without an ingress, the origin would see only
+/// the private address of this pod, or one that the client claims.
+///
+/// The client may be a CDN, or an ingress in a network with public addresses. So the public addresses that it names
+/// stay, and its own is not appended.
 pub(crate) fn name_outsider(headers: &mut HeaderMap, client: IpAddr) {
-    if is_private(client) {
+    if !is_public(client) {
         return;
     }
-    let client = client.to_canonical().to_string();
-    let route: Vec<&[u8]> = members(headers, X_FORWARDED_FOR).chain([client.as_bytes()]).collect();
-    if let Ok(route) = HeaderValue::from_bytes(&route.join(&b", "[..])) {
-        headers.insert(X_FORWARDED_FOR, route);
+    for name in CLIENT_ADDRESS {
+        if !headers.contains_key(name) && !["x-forwarded-for", "x-real-ip"].contains(&name) {
+            continue;
+        }
+        let named = members(headers, HeaderName::from_static(name)).filter_map(|it| str::from_utf8(it).ok());
+        let public: Vec<&str> = named.filter(|address| address.parse().is_ok_and(is_public)).collect();
+        let value = if public.is_empty() { client.to_canonical().to_string() } else { public.join(", ") };
+        headers.insert(name, HeaderValue::try_from(value).unwrap_or(HeaderValue::from_static(OUTSIDER)));
     }
+    hide_client_in_forwarded(headers);
+    headers.remove("x-envoy-internal");
 }
 
-fn is_private(address: IpAddr) -> bool {
+fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
-        IpAddr::V4(it) => it.is_private() || it.is_loopback() || it.is_link_local() || is_shared(it),
-        IpAddr::V6(it) => it.is_unique_local() || it.is_loopback() || it.is_unicast_link_local(),
+        // Clusters also give their pods addresses from the shared, the benchmarking and the reserved range.
+        IpAddr::V4(it) if matches!(it.octets(), [0 | 224.., ..] | [100, 64..128, ..] | [198, 18 | 19, ..]) => false,
+        IpAddr::V4(it) => !(it.is_private() || it.is_loopback() || it.is_link_local() || it.is_documentation()),
+        IpAddr::V6(it) => {
+            matches!(it.segments(), [0x2000..0x4000, ..]) && !matches!(it.segments(), [0x2001, 0xdb8, ..])
+        }
     }
-}
-
-/// Some clusters give their pods addresses in 100.64.0.0/10 (RFC 6598).
-fn is_shared(address: Ipv4Addr) -> bool {
-    matches!(address.octets(), [100, 64..128, ..])
 }
 
 /// Removes the headers that would get around the key or the base path. CGI and WSGI servers take `X_Forwarded_Host` for
@@ -107,6 +114,14 @@ pub(crate) fn remove_overrides(headers: &mut HeaderMap, base: &BaseUrl) {
 
 /// Keeps the public address, turns the client into an outsider, and removes all other forwarding information.
 pub(crate) fn hide_client(headers: &mut HeaderMap) {
+    hide_client_in_forwarded(headers);
+    remove_if(headers, |name| is_forwarding(name) && !PUBLIC_ADDRESS.contains(&name) && !is_client_address(name));
+    for name in CLIENT_ADDRESS.into_iter().filter(|name| headers.contains_key(*name)).collect::<Vec<_>>() {
+        headers.insert(name, HeaderValue::from_static(OUTSIDER));
+    }
+}
+
+fn hide_client_in_forwarded(headers: &mut HeaderMap) {
     let pair = |name| {
         let value = forwarded_parameter(headers, name)?;
         Some(format!("{name}={}", if name == "for" { OUTSIDER } else { value }))
@@ -116,10 +131,6 @@ pub(crate) fn hide_client(headers: &mut HeaderMap) {
         Ok(value) if !value.is_empty() => headers.insert(header::FORWARDED, value),
         _ => headers.remove(header::FORWARDED),
     };
-    remove_if(headers, |name| is_forwarding(name) && !PUBLIC_ADDRESS.contains(&name) && !is_client_address(name));
-    for name in CLIENT_ADDRESS.into_iter().filter(|name| headers.contains_key(*name)).collect::<Vec<_>>() {
-        headers.insert(name, HeaderValue::from_static(OUTSIDER));
-    }
 }
 
 fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
@@ -228,19 +239,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_public_client_is_added_to_the_route() {
+    fn a_public_client_is_named_and_can_claim_no_private_address() {
         for (client, sent, expected) in [
-            ("9.9.9.9", None, Some("9.9.9.9")),
-            ("::ffff:9.9.9.9", Some("10.0.0.1"), Some("10.0.0.1, 9.9.9.9")),
-            ("2620:fe::9", None, Some("2620:fe::9")),
-            ("10.1.2.3", Some("9.9.9.9"), Some("9.9.9.9")),
-            ("100.64.0.1", None, None),
-            ("::ffff:127.0.0.1", None, None),
-            ("fd00::1", None, None),
+            ("9.9.9.9", None, [Some("9.9.9.9"); 2]),
+            ("::ffff:9.9.9.9", Some("10.0.0.1"), [Some("9.9.9.9"); 2]),
+            ("2620:fe::9", Some("8.8.8.8, 10.0.0.1"), [Some("8.8.8.8"); 2]),
+            ("10.1.2.3", Some("10.0.0.1"), [Some("10.0.0.1"); 2]),
+            ("240.0.0.5", None, [None; 2]),
+            ("100.64.0.1", None, [None; 2]),
+            ("::ffff:127.0.0.1", None, [None; 2]),
+            ("fd00::1", None, [None; 2]),
         ] {
-            let mut headers = HeaderMap::from_iter(sent.map(|it| (X_FORWARDED_FOR, HeaderValue::from_static(it))));
+            let names = ["x-forwarded-for", "x-real-ip"].map(HeaderName::from_static);
+            let sent = names.clone().into_iter().filter_map(|name| Some((name, HeaderValue::from_static(sent?))));
+            let mut headers = HeaderMap::from_iter(sent);
             name_outsider(&mut headers, client.parse().unwrap());
-            assert_eq!(headers.get(X_FORWARDED_FOR).map(|it| it.to_str().unwrap()), expected, "{client}");
+            assert_eq!(names.map(|name| headers.get(name).map(|it| it.to_str().unwrap())), expected, "{client}");
         }
     }
 }
