@@ -223,7 +223,11 @@ impl Exchange {
             Err(error) => gateway_error(&error),
         };
         match cached_error::encode(&error, |vary| self.request.fingerprint(vary)) {
-            Some(value) if !settings.error_ttl.is_zero() => self.end_fill(lease, value, settings.error_ttl).await,
+            Some(value) if !settings.error_ttl.is_zero() => {
+                // The error counts only as long as the URL's key exists.
+                let _ = self.storage.prolong(self.request.key.clone(), settings.error_ttl + LEASE).await;
+                self.end_fill(lease, value, settings.error_ttl).await;
+            }
             _ => self.end_fill(lease, Bytes::new(), UNSHARED_ERROR_TTL).await,
         }
         error.map(full)

@@ -145,6 +145,11 @@ impl Exchange {
             }
             Fetched::Wait => Role::Wait,
             Fetched::Value(value) => match cached_error::decode(&value, |vary| self.request.fingerprint(vary)) {
+                // The URL was invalidated after that fill had begun.
+                Some(_) if found.value.is_none() && found.variants.is_none() => {
+                    self.storage.delete(key).await?;
+                    Role::Wait
+                }
                 Some(error) => Role::Failed(Box::new(error)),
                 None => Role::Alone,
             },

@@ -66,6 +66,17 @@ async fn an_error_expires_with_its_own_ttl_and_never_replaces_a_stale_response()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalidating_a_url_removes_its_cached_error() {
+    let Setup { cluster, service, ports, .. } = &Setup::start(1, caching_errors()).await;
+    service.fail_with(Some(500));
+    assert_eq!(ports[0].get("/page", &[]).await.status, 500);
+    service.fail_with(None);
+    assert_eq!(ports[0].get("/page", &[]).await.status, 500);
+    cluster.client(1).expect(&[("INVALIDATE http:shop:/page", ":1")]);
+    assert_eq!(ports[0].get("/page", &[]).await.status, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_error_that_may_not_be_cached_reaches_only_its_own_client() {
     let uncached = Origin { error_ttl: Duration::ZERO, ..Origin::default() };
     for (origin, path) in [
