@@ -167,6 +167,10 @@ impl Permissions {
         {
             return Some(Refusal::AllKeys);
         }
+        let flushdb = CommandId::Flushdb.row();
+        if command.id == CommandId::DmDestroy && args[1] == default_map && !self.commands[flushdb.index()] {
+            return Some(Refusal::Command(flushdb.name.to_owned()));
+        }
         command.key_accesses(args).find_map(|(key, access)| {
             let key = acl_name(named_map, key);
             (!is_allowed(&key, access)).then_some(Refusal::Key(key))
@@ -374,6 +378,8 @@ mod tests {
             ("+@all ~*", "INVALIDATEPREFIX \"\"", String::new()),
             ("+@all -@dangerous ~*", "INVALIDATEPREFIX a", String::new()),
             ("+@all -@dangerous ~*", "INVALIDATEPREFIX \"\"", "AllKeys".to_owned()),
+            ("+@all -flushdb ~*", "DM.DESTROY default-map", "flushdb".to_owned()),
+            ("+@all -flushdb ~*", "DM.DESTROY carts", String::new()),
             ("+@all -flushall ~*", "INVALIDATETAG \"\"", "AllKeys".to_owned()),
             ("+@all ~app:*", "INVALIDATEPREFIX app:1", String::new()),
             ("+@all ~app:*", "INVALIDATEPREFIX ap", refused("ap")),
