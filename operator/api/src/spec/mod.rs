@@ -16,7 +16,7 @@ mod storage;
 
 use k8s_openapi::api::core::v1::LocalObjectReference;
 use kube::CustomResource;
-use mizuya_settings::quorum::Quorums;
+use mizuya_settings::quorum::{MemberQuorum, Quorums};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -324,12 +324,17 @@ impl CacheClusterSpec {
         }
     }
 
-    /// Returns the quorum settings of a cluster with this many nodes.
-    pub fn quorums(&self, members: u32, has_arbiter: bool) -> Quorums {
+    /// Whether the cache gets an arbiter while it has two nodes.
+    pub fn pair_needs_arbiter(&self) -> bool {
+        self.mode == Mode::Ha && self.replication.member_count_quorum == MemberQuorum::Auto
+    }
+
+    /// Returns the quorum settings of a cluster with this many nodes, and the arbiter that it needs.
+    pub fn quorums(&self, members: u32) -> Quorums {
         let replication = self.effective_replication();
         Quorums {
             members,
-            has_arbiter,
+            has_arbiter: members == 2 && self.pair_needs_arbiter(),
             factor: replication.factor.unsigned_abs(),
             read: replication.read_quorum.unsigned_abs(),
             write: replication.write_quorum.unsigned_abs(),

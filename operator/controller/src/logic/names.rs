@@ -10,10 +10,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta, OwnerReference},
 };
 use kube::core::ApiResource;
-use mizuya_settings::quorum::MemberQuorum;
 use serde_json::{Value, json};
 
-use crate::crd::{API_VERSION, Auth, CacheCluster, CacheClusterSpec, KIND, Mode, Tls};
+use crate::crd::{API_VERSION, Auth, CacheCluster, CacheClusterSpec, KIND, Tls};
 
 /// Value of `app.kubernetes.io/managed-by`, and the field manager of every write.
 pub const MANAGER: &str = "mizuya-operator";
@@ -206,9 +205,7 @@ impl Child {
             Self::OriginsService => !spec.origins.is_empty(),
             Self::ArbiterService | Self::Arbiter => {
                 let least = spec.autoscaling.map_or(spec.replicas, |limits| limits.min_replicas);
-                spec.mode == Mode::Ha
-                    && spec.replication.member_count_quorum == MemberQuorum::Auto
-                    && (1..=2).contains(&least)
+                spec.pair_needs_arbiter() && (1..=2).contains(&least)
             }
             Self::StatefulSet => !spec.placement.per_node,
             Self::DaemonSet => spec.placement.per_node,

@@ -7,7 +7,7 @@ use mizuya_settings::KeyRule;
 use super::Observed;
 use crate::{
     crd::{self, CacheClusterSpec},
-    logic::{children::loads, names::Child},
+    logic::children::loads,
 };
 
 const DEFAULT: crd::Duration = crd::Duration(Duration::from_secs(30));
@@ -34,7 +34,7 @@ impl Observed {
 /// Whether the API server would accept a `maxAge`: the quorum is a majority at the largest size.
 fn has_majority_quorum(spec: &CacheClusterSpec) -> bool {
     let most = spec.autoscaling.map_or(spec.replicas, |limits| limits.max_replicas).unsigned_abs().max(1);
-    !spec.quorums(most, most == 2 && Child::Arbiter.is_part_of(spec)).allow_split_brain()
+    !spec.quorums(most).allow_split_brain()
 }
 
 fn serves_stale_rows(spec: &CacheClusterSpec) -> bool {

@@ -4,19 +4,16 @@
 //! down: it stops only while the nodes have a quorum without it, and no node stops while it is missing.
 //! [`super::arbiter_changes`] plans the steps.
 
-use mizuya_settings::quorum::{MemberQuorum, Quorums};
+use mizuya_settings::quorum::Quorums;
 use mizuya_wire::{
     ARBITERS_SINCE_PROTOCOL, Reason,
     admin::{MemberState, MemberSummary, StatusReply},
 };
 
 use super::name_conflicts::minor_conflict;
-use crate::{
-    crd::Mode,
-    logic::{
-        names::Child,
-        observed::{Observed, PodState},
-    },
+use crate::logic::{
+    names::Child,
+    observed::{Observed, PodState},
 };
 
 const WAY_OUT: &str = "to do without it, and let both nodes accept writes in a network split, set \
@@ -25,14 +22,15 @@ const WAY_OUT: &str = "to do without it, and let both nodes accept writes in a n
 /// Whether the cache should have an arbiter.
 pub fn is_needed(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
-    let spec = &kubernetes.cluster.spec;
-    let is_auto = spec.mode == Mode::Ha && spec.replication.member_count_quorum == MemberQuorum::Auto;
+    if !kubernetes.cluster.spec.pair_needs_arbiter() {
+        return false;
+    }
     let desired = kubernetes.desired_replicas();
-    let becomes_pair = is_auto && (desired == 2 || desired == 1 && kubernetes.current_replicas() > 2);
+    let becomes_pair = desired == 2 || desired == 1 && kubernetes.current_replicas() > 2;
     if kubernetes.arbiter.stateful_set.is_none() {
         return becomes_pair && nodes_know_arbiters(observed);
     }
-    becomes_pair || is_auto && (kubernetes.current_replicas() == 2 || is_pair(observed) != Some(false))
+    becomes_pair || kubernetes.current_replicas() == 2 || is_pair(observed) != Some(false)
 }
 
 /// Whether the topology has two nodes. `None` if no node has replied.
@@ -57,7 +55,7 @@ fn nodes_know_arbiters(observed: &Observed) -> bool {
 pub fn quorums(observed: &Observed, replicas: u32) -> Quorums {
     let is_lacking = is_pair(observed) == Some(true) && !observed.nodes.arbiter().is_some_and(has_joined);
     let has_arbiter = replicas == 2 && is_needed(observed) && !is_lacking;
-    observed.kubernetes.cluster.spec.quorums(replicas, has_arbiter)
+    Quorums { has_arbiter, ..observed.kubernetes.cluster.spec.quorums(replicas) }
 }
 
 /// Whether the running cluster has no arbiter, and Kubernetes has no place for its pod.

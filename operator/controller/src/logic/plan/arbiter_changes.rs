@@ -19,8 +19,8 @@ pub fn leaves_room(observed: &Observed, operation: &Operation) -> bool {
     would_displace_a_node(observed, operation) || keeps_the_third_node_out(observed)
 }
 
-/// The arbiter stays until a third node has joined, but a quota may have room for only one of them. If that node doesn't
-/// get the place either, the arbiter returns.
+/// The arbiter stays until a third node has joined, but a quota may have room for only one of them. If that node
+/// doesn't get the place either, the arbiter returns.
 fn keeps_the_third_node_out(observed: &Observed) -> bool {
     observed.kubernetes.current_replicas() > 2
         && has_just_exceeded_quota(observed, 2)

@@ -51,9 +51,15 @@ impl Kubernetes {
                 let revision = drift::hash(template);
                 let has_bad_image = template["spec"]["containers"][0]["image"].as_str().unwrap().starts_with("bad");
                 set["status"] = json!({ "replicas": 1, "observedGeneration": set["metadata"]["generation"], "updateRevision": revision });
-                let (phase, since) = (Phase::Pending, now);
-                let new =
-                    ArbiterPod { phase, secret: None, zone: None, refreshed: None, revision, has_bad_image, since };
+                let new = ArbiterPod {
+                    phase: Phase::Pending,
+                    secret: None,
+                    zone: None,
+                    refreshed: None,
+                    revision,
+                    has_bad_image,
+                    since: now,
+                };
                 self.arbiter = self.arbiter.take().or(has_quota.then_some(new));
             }
             _ => self.terminate_arbiter(now),
