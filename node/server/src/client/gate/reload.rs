@@ -84,6 +84,20 @@ impl UserSources {
         Ok(Self { auth: settings.auth.clone(), files, limits: settings.clients.clone() })
     }
 
+    /// As [`Self::read`], but the folder of the `former` users counts as empty once it is removed, which revokes them.
+    fn read_again(settings: &Settings, former: Option<&Self>) -> Result<Self, AccessError> {
+        let dir =
+            former.and_then(|former| former.auth.dir.as_ref()).filter(|dir| settings.auth.dir.as_ref() == Some(dir));
+        if dir.is_some_and(|dir| matches!(fs::exists(dir), Ok(false))) {
+            return Ok(Self {
+                auth: settings.auth.clone(),
+                files: Some(Files::new()),
+                limits: settings.clients.clone(),
+            });
+        }
+        Self::read(settings)
+    }
+
     fn build(&self) -> Result<Users, UsersError> {
         Users::new(&self.auth, self.files.as_ref(), &self.limits)
     }
@@ -129,7 +143,8 @@ impl Gate {
     /// Applies what has changed, and calls `on_users` if the users have. Returns whether anything was new.
     fn reload(&self, settings: &Settings, on_users: impl FnOnce()) -> Result<bool, AccessError> {
         let loaded = &mut *self.loaded.lock();
-        let users = UserSources::read(settings).and_then(|sources| self.reload_users(sources, loaded, on_users));
+        let sources = UserSources::read_again(settings, loaded.users.as_ref());
+        let users = sources.and_then(|sources| self.reload_users(sources, loaded, on_users));
         let tls = TlsSources::read(settings).and_then(|sources| self.reload_tls(sources, loaded));
         let is_new = users? | tls?;
         let users = loaded.users.as_ref().and_then(|it| it.files.as_ref());
@@ -257,5 +272,7 @@ mod tests {
         fs::remove_file(dir.path().join("shop")).unwrap();
         settings.tls.dir = Some(dir.path().join("missing").display().to_string());
         assert_eq!(reload(&settings), (false, [false, true, false]));
+        fs::remove_dir_all(dir.path()).unwrap();
+        assert_eq!(reload(&settings), (false, [false; 3]));
     }
 }
