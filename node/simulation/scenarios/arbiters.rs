@@ -96,7 +96,9 @@ fn a_pair_closes_although_its_arbiter_stays() {
 fn a_pair_keeps_its_keys_through_a_stop_although_its_arbiter_has_no_volume() {
     for (seed, stopped) in [(8, &[0, 1][..]), (9, &[0, 1, ARBITER])] {
         let mut cluster = pair_whose_arbiter_has_no_volume(seed);
-        stopped.iter().for_each(|host| cluster.begin_leave(*host, Intent::Restart));
+        for host in stopped {
+            cluster.begin_leave(*host, Intent::Restart);
+        }
         cluster.wait_until("the cluster is closed", |c| c.nodes.topology().is_some_and(|topology| topology.closed));
         cluster.shut_down_together(stopped);
         cluster.start_all(0..stopped.len());
