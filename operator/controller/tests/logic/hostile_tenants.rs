@@ -14,6 +14,7 @@ use mizuya_operator::{
 use mizuya_wire::admin::StatusReply;
 use prost::{
     Message,
+    bytes::Bytes,
     encoding::{decode_varint, encode_varint},
 };
 use serde_json::{Value, json};
@@ -92,8 +93,12 @@ fn mutated(observations: &[Observed], seed: u64) -> Observed {
     let mut observed = observations[dice.roll(observations.len() as u64) as usize].clone();
     let rarity = pick(&[2, 10, 50], dice);
     let mutate = |(ordinal, reply): (u32, &StatusReply)| {
-        let bytes = mutated_message(&reply.encode_to_vec(), rarity, dice).unwrap();
-        (ordinal, StatusReply::decode(&bytes[..]).map_err(|error| error.to_string()))
+        // The fingerprints are random, and would change how often the dice roll.
+        let StatusReply { credentials, secrets, .. } = reply.clone();
+        let seeded = StatusReply { credentials: Bytes::new(), secrets: Bytes::new(), ..reply.clone() };
+        let bytes = mutated_message(&seeded.encode_to_vec(), rarity, dice).unwrap();
+        let mutated = StatusReply::decode(&bytes[..]).map_err(|error| error.to_string());
+        (ordinal, mutated.map(|reply| StatusReply { credentials, secrets, ..reply }))
     };
     let replies: BTreeMap<_, _> = observed.nodes.successful().map(mutate).collect();
     observed.nodes.extend(replies);

@@ -85,8 +85,10 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
 
 /// Scales a node's byte counts up if its budget is temporarily reduced, so that they are comparable with `max_bytes`.
 fn scaled_to_full_budget(totals: Totals) -> Totals {
+    /// A node never cuts its budget below a quarter. A tenant's image may claim so, and make the sums overflow.
+    const MAX_FACTOR: f64 = 4.0;
     let factor = if totals.budget_bytes == 0 { 1.0 } else { totals.max_bytes as f64 / totals.budget_bytes as f64 };
-    let scaled = |bytes: u64| (bytes as f64 * factor) as u64;
+    let scaled = |bytes: u64| (bytes as f64 * factor.min(MAX_FACTOR)) as u64;
     Totals { bytes: scaled(totals.bytes), protected_bytes: scaled(totals.protected_bytes), ..totals }
 }
 
