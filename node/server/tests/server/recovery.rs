@@ -149,7 +149,11 @@ mod as_root {
         assert!(std::net::TcpStream::connect(cluster.client_address(3)).is_err(), "the arbiter accepts clients");
         let split = Split::between(&cluster, 1, &[2, 3]);
         cluster.until(1, "without a quorum", |status| !status.ready);
-        assert!(cluster.client(1).ask("SET key-0 lost").contains("CLUSTERQUORUM"));
+        // A moment later, a node that is cut off closes all connections instead (rule L3, closed connections).
+        let mut client = cluster.client(1);
+        client.write(b"SET key-0 lost\r\n");
+        let reply = client.receive_unless_closed();
+        assert!(reply.as_ref().is_none_or(|reply| reply.text.starts_with("-CLUSTERQUORUM")), "{reply:?}");
         assert_eq!(count_after_recovery(&cluster, 2, 0..KEYS), KEYS);
         fill(cluster.client(2), KEYS..2 * KEYS);
         drop(split);
