@@ -453,10 +453,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     // M4: growth
     mutant(
-        "growth_ignores_the_process",
-        "scenarios::transactions::short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_process",
-    ),
-    mutant(
         "large_values_are_written_without_waiting",
         "scenarios::transactions::scripts_that_create_large_values_wait_for_eviction",
     ),

@@ -214,16 +214,17 @@ fn scripts_that_create_large_values_wait_for_eviction() {
     assert!(cluster.answers.iter().all(|reply| *reply == Reply::Integer(1_000_001)), "{:?}", cluster.answers);
 }
 
-/// Rule M4, growth. The entries are far below their budget here.
+/// Rule M7, room. The entries are far below their budget here.
 #[test]
-fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_process() {
+fn short_commands_that_allocate_a_long_value_wait_near_the_limit_of_the_process() {
     // The reply to the `GET` shares the value, so the patch has to copy it.
     for commands in ["SETRANGE {t}# 700000 x", "DUMP {t}", "GET {t}\nSETRANGE {t} # x"] {
         let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES }, 741);
         let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         cluster.ask(primary, "SETRANGE {t} 700000 x");
         cluster.run_for(500);
-        cluster.nodes.node(primary).unwrap().memory().set_near_limit(true);
+        let room = cluster.nodes.node(primary).unwrap().memory().room().clone();
+        room.set(Allowance { new_work: 0, begun_work: 0, ..Allowance::UNLIMITED });
         let sockets = ["1", "2"].map(|number| {
             let socket = cluster.open_socket(primary, usize::MAX);
             cluster.send_bytes(socket, format!("{}\nPING\n", commands.replace('#', number)).as_bytes());
@@ -233,7 +234,9 @@ fn short_commands_that_allocate_a_long_value_slow_down_near_the_limit_of_the_pro
             cluster.run_for(millis);
             sockets.into_iter().filter(|socket| cluster.read_bytes(*socket).ends_with(b"+PONG\r\n")).count()
         };
-        assert_eq!([200, 1000].map(|millis| finished_within(&mut cluster, millis)), [1, 1], "{commands}");
+        assert_eq!(finished_within(&mut cluster, 500), 0, "{commands}");
+        room.set(Allowance::UNLIMITED);
+        assert_eq!(finished_within(&mut cluster, 500), 2, "{commands}");
     }
 }
 

@@ -43,11 +43,6 @@ impl<'a> MemoryApi<'a> {
         self.node.shared.outboxes.buffered_bytes()
     }
 
-    /// Slows down the commands that store much more than they send, or lets them go on (rule M4, growth).
-    pub fn set_near_limit(self, is_near: bool) {
-        self.node.shared.partitions.set_near_limit(is_near);
-    }
-
     /// Returns the current `max_memory`, in bytes.
     pub fn max_bytes(self) -> u64 {
         self.node.shared.partitions.max_bytes()

@@ -21,19 +21,17 @@ use super::{
 };
 
 // The thresholds are thousandths of the headroom that the process uses, beyond the budget of its entries.
-/// Below this, the budget is restored.
-const GIVE_BELOW: u64 = 333;
-/// Above this, new work waits, and lasting memory cuts the budget.
+/// Above this, new work waits, and lasting memory cuts the budget. Below it, the budget is restored.
 const CUT_ABOVE: u64 = 500;
 /// Above this, work that has begun waits too, and heavy writers are throttled.
 const SLOW_ABOVE: u64 = 733;
-/// Above this, any client that holds memory may be shed, and writes wait.
+/// Above this, writes wait. A process whose value sizes grow stays near it for many seconds. The rest must hold the
+/// program's code, which the kernel may charge to the container, and would otherwise keep loading again.
+const WRITES_UP_TO: u64 = 800;
+/// Above this, any client that holds memory may be shed.
 const DROP_ABOVE: u64 = 867;
 /// A block that was claimed may take the process up to this. The rest is for the kernel's own memory.
 const CLAIMS_UP_TO: u64 = 950;
-/// Writes leave this much, as far as the headroom allows. The kernel charges the program's code to the container that
-/// has loaded it, and a node whose code doesn't fit does little else than load it again.
-const LEFT_FOR_CODE: u64 = 20 << 20;
 /// At this share of the highest rate, the buffers of a peer's stream drain in half a second.
 const BACKLOG_RATE: f64 = 1.0 / 16.0;
 /// New work may take this fraction of the headroom, unless that exhausts the room.
@@ -72,12 +70,6 @@ impl Scale {
     /// Returns the size of a process that uses so many thousandths of the headroom.
     fn at(self, thousandths: u64) -> u64 {
         self.limit - self.headroom * (1000 - thousandths) / 1000
-    }
-
-    /// Returns the size from which writes wait. A process whose value sizes grow stays near it for many seconds.
-    fn for_writes(self) -> u64 {
-        let most = self.at(DROP_ABOVE);
-        self.limit.saturating_sub(LEFT_FOR_CODE).clamp(self.at(SLOW_ABOVE).midpoint(most), most)
     }
 }
 
@@ -158,7 +150,7 @@ impl Headroom {
             shrinking.smallest = resident + accounted;
             shrinking.deadline = now + SHRINK_TIMEOUT;
         }
-        if now >= shrinking.deadline || resident < self.scale.at(GIVE_BELOW) {
+        if now >= shrinking.deadline || resident < self.scale.at(CUT_ABOVE) {
             self.shrinking = None;
             self.cut_at = None;
         }
@@ -172,6 +164,10 @@ impl Headroom {
     /// Returns the size above which lasting memory cuts the budget.
     fn cut_above(&self) -> u64 {
         self.ceiling().at(if self.shrinking.is_some() { SLOW_ABOVE } else { CUT_ABOVE })
+    }
+
+    fn least_room(&self) -> u64 {
+        self.ceiling().headroom / LEAST_ROOM
     }
 
     fn step(&self) -> u64 {
@@ -231,7 +227,7 @@ impl Headroom {
 
     /// Returns the share of its highest rate that the read throttle may have. It is zero where all writes wait.
     pub fn read_rate(&self, resident: u64) -> f64 {
-        let range = self.ceiling().for_writes() - self.ceiling().at(SLOW_ABOVE);
+        let range = self.ceiling().at(WRITES_UP_TO) - self.ceiling().at(SLOW_ABOVE);
         (self.left_for_writes(resident) as f64 / range.max(1) as f64).min(1.0)
     }
 
@@ -249,7 +245,7 @@ impl Headroom {
         if !self.has_container_limit {
             return u64::MAX;
         }
-        let most = (self.ceiling().for_writes() + self.in_transit).min(self.ceiling().at(CLAIMS_UP_TO));
+        let most = (self.ceiling().at(WRITES_UP_TO) + self.in_transit).min(self.ceiling().at(CLAIMS_UP_TO));
         most.saturating_sub(resident)
     }
 
@@ -273,7 +269,7 @@ impl Headroom {
             self.last_claim = self.last_claim.and(Some(now));
         }
         let [bytes, lowest] = [allocated.now, allocated.lowest].map(|bytes| bytes - accounted as i64);
-        let is_inconclusive = had_room && resident >= self.ceiling().at(GIVE_BELOW);
+        let is_inconclusive = had_room && resident + self.least_room() >= self.ceiling().at(CUT_ABOVE);
         self.short_lived.record(Sample { now: bytes, lowest, is_inconclusive, in_transit: self.in_transit }, now);
     }
 
@@ -281,7 +277,7 @@ impl Headroom {
     pub fn allowance(&self, resident: u64) -> Allowance {
         let ceiling = self.ceiling();
         let until = |threshold| ceiling.at(threshold) as i64 - resident as i64;
-        let least = (ceiling.headroom / LEAST_ROOM) as i64 - self.short_lived.bytes() as i64;
+        let least = self.least_room() as i64 - self.short_lived.bytes() as i64;
         let begun_work = until(SLOW_ABOVE);
         let new_work = until(CUT_ABOVE).max(least.min(begun_work));
         // Otherwise a series of long values would keep the process at the size at which their readers are shed.
@@ -343,15 +339,14 @@ impl Headroom {
     /// entries can reuse the memory of evicted ones.
     pub fn budget_for(&mut self, resident: u64, accounted: u64) -> u64 {
         let bound = self.cut_above();
-        let low = self.scale.at(GIVE_BELOW);
         let growth = resident.saturating_sub(self.cut_at.unwrap_or(bound));
         if resident <= bound {
             // Short-lived memory blurs the size, and each dip would be followed by another cut for the same excess.
             if resident + self.short_lived.bytes() < bound {
                 self.cut_at = None;
             }
-            if resident < low {
-                self.budget = self.budget.max(accounted.saturating_add(low - resident).min(self.max));
+            if let Some(free @ 1..) = self.scale.at(CUT_ABOVE).checked_sub(resident) {
+                self.budget = self.budget.max(accounted.saturating_add(free).min(self.max));
             }
         } else if self.is_growth(growth) {
             self.cut_at = Some(resident);
@@ -422,7 +417,7 @@ mod tests {
         };
         assert_eq!(budgets([800, 900, 900, 840, 900, 900]), [700; 6]);
         assert_eq!(budgets([800, 900, 900, 900, 900, 900]), [700, 700, 700, 700, 650, 650]);
-        assert_eq!(budgets([800, 930, 840, 840, 840, 840]), [700, 690, 690, 690, 690, 690]);
+        assert_eq!(budgets([800, 930, 850, 850, 850, 840]), [700, 690, 690, 690, 690, 700]);
     }
 
     #[test]
@@ -471,7 +466,10 @@ mod tests {
     #[test]
     fn a_burst_does_not_repeat_the_cut_for_an_excess() {
         let mut headroom = after_burst(&[40]);
-        assert_eq!([870, 840, 870].map(|lasting| headroom.budget_for(lasting, MAX)), [680; 3]);
+        assert_eq!(
+            [(870, MAX), (850, 680), (870, 680)].map(|(lasting, entries)| headroom.budget_for(lasting, entries)),
+            [680; 3]
+        );
     }
 
     #[test]
@@ -512,10 +510,10 @@ mod tests {
     fn room_comes_back_as_far_as_there_is_some() {
         let mut headroom = Headroom::new(LIMIT, MAX);
         headroom.budget_for(950, 700);
-        assert_eq!(headroom.budget_for(800, 600), 600);
-        assert_eq!(headroom.budget_for(790, 600), 610);
-        assert_eq!(headroom.budget_for(790, 605), 615);
-        assert_eq!(headroom.budget_for(790, 300), 615);
+        assert_eq!(headroom.budget_for(850, 600), 600);
+        assert_eq!(headroom.budget_for(840, 600), 610);
+        assert_eq!(headroom.budget_for(840, 605), 615);
+        assert_eq!(headroom.budget_for(840, 300), 615);
         assert_eq!(headroom.budget_for(300, 300), MAX);
     }
 
@@ -530,7 +528,7 @@ mod tests {
             assert_eq!(headroom.budget_for(resident, entries), budget, "{resident} of {container}");
         }
         headroom.resize(2000, 1400, Millis(0));
-        assert_eq!(headroom.budget_for(770, 470), 1300);
+        assert_eq!(headroom.budget_for(870, 470), 1300);
     }
 
     #[test]
@@ -582,9 +580,9 @@ mod tests {
     }
 
     #[test]
-    fn writes_wait_earlier_in_a_small_container_so_that_the_code_fits() {
-        let left = |limit: u64, max: u64| limit - (Scale::new(limit << 20, max << 20).for_writes() >> 20);
-        assert_eq!([left(256, 160), left(400, 280), left(2048, 1741)], [16, 20, 41]);
+    fn writes_leave_room_for_the_code() {
+        let left = |limit: u64, max: u64| limit - (Scale::new(limit << 20, max << 20).at(WRITES_UP_TO) >> 20);
+        assert_eq!([left(256, 160), left(400, 280), left(2048, 1741)], [16, 24, 62]);
     }
 
     #[test]
@@ -636,7 +634,7 @@ mod tests {
             headroom.defragmented(resident);
             accounted = accounted.min(headroom.budget_for(resident, accounted));
         }
-        assert!(resident < headroom.scale.for_writes() + (1 << 19), "{resident}");
+        assert!(resident < headroom.scale.at(WRITES_UP_TO) + (1 << 19), "{resident}");
     }
 
     proptest! {
@@ -652,7 +650,7 @@ mod tests {
                 let budget = headroom.budget_for(resident, accounted);
                 prop_assert!((max / FLOOR..=max).contains(&budget));
                 prop_assert!(resident > headroom.scale.at(CUT_ABOVE) || budget >= last, "cut without need");
-                prop_assert!(resident < headroom.scale.at(GIVE_BELOW) || budget <= last, "given where there is none");
+                prop_assert!(resident < headroom.scale.at(CUT_ABOVE) || budget <= last, "given where there is none");
                 prop_assert_eq!(headroom.budget_for(resident, accounted), budget, "cut twice for the same");
                 last = budget;
             }

@@ -50,16 +50,12 @@ use crate::{
     membership::member::MemberName,
     protection::Protection,
     protocol::message::Chunk,
-    replica::{MAX_LOG_BYTES, PartitionCopy},
+    replica::PartitionCopy,
     topology::{Topology, memory_map::Size},
 };
 
-/// The limit of each partition's log while the logs together exceed their share.
-const MIN_LOG_BYTES: usize = 64 << 10;
 /// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
 const MIN_GROWTH: usize = 16 << 10;
-/// A process that stays near its limit may still grow by one longest value in so many ticks.
-const SLOW_GROWTH_TICKS: usize = 128;
 /// A member may exceed its budget by 1/64 before it evicts protected entries, or declines chunks.
 const TOLERANCE: u64 = 64;
 /// After this many entries, a tick stops counting partitions for new quotas, and stops searching for entries to evict.
@@ -102,9 +98,6 @@ pub(crate) struct Partitions {
     log_bytes: AtomicUsize,
     /// Bytes that costly commands have allocated since memory was last within its limits (rule M4, growth).
     growth: AtomicUsize,
-    /// The process is near its limit. Evicting short values frees no whole pages for a long one, so the accounted bytes
-    /// don't tell.
-    is_near_limit: AtomicBool,
     pub(crate) room: Arc<Room>,
     /// A long reply of a costly command has found the room full, and no tick has found it otherwise since.
     has_filled_room: AtomicBool,
@@ -166,7 +159,6 @@ impl Partitions {
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
             growth: AtomicUsize::new(0),
-            is_near_limit: AtomicBool::new(false),
             room,
             has_filled_room: AtomicBool::new(false),
             uncommitted: Arc::default(),
@@ -388,15 +380,13 @@ impl Partitions {
         self.count_pinned(copy, |copy| self.protection.quotas().enter(&mut copy.store))
     }
 
-    /// Records the bytes of all logs, and lowers the growth counter if memory is within its limits. Call it in each
+    /// Records the bytes of all logs, and resets the growth counter if memory is within its limits. Call it in each
     /// tick.
     pub(crate) fn set_log_bytes(&self, bytes: usize) {
         self.log_bytes.store(bytes, Ordering::Relaxed);
         self.has_filled_room.fetch_and(self.room.is_full(), Ordering::Relaxed);
         if bytes <= self.room.share() && !self.far_over_budget() {
-            let has_room = !self.is_near_limit.load(Ordering::Relaxed) || mutant!("growth_ignores_the_process");
-            let settled = if has_room { usize::MAX } else { self.max_value() / SLOW_GROWTH_TICKS };
-            self.growth.fetch_sub(self.growth.load(Ordering::Relaxed).min(settled), Ordering::Relaxed);
+            self.growth.store(0, Ordering::Relaxed);
         }
     }
 
@@ -405,10 +395,6 @@ impl Partitions {
         if bytes > MIN_GROWTH {
             self.growth.fetch_add(bytes, Ordering::Relaxed);
         }
-    }
-
-    pub(crate) fn set_near_limit(&self, is_near: bool) {
-        self.is_near_limit.store(is_near, Ordering::Relaxed);
     }
 
     /// Records that a costly command has made a reply of this many bytes.
@@ -446,8 +432,7 @@ impl Partitions {
     /// Returns the current limit of one partition's log, in bytes. It is much lower while the logs together exceed
     /// their share.
     pub(crate) fn log_limit(&self) -> usize {
-        let most = self.room.share();
-        if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
+        self.room.per_holder(self.log_bytes() > self.room.share())
     }
 
     /// Whether writes to a partition must wait for its replicas (rule W12, backpressure; rule W15, pinned entries).

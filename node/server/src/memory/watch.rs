@@ -194,7 +194,6 @@ impl Watch {
         let ceiling = allowance.ceiling.saturating_sub(in_kernel as usize);
         let pauses_writes = self.headroom.pauses_writes(resident, self.defrag.is_running(), now);
         self.engine.node().memory().room().set(Allowance { ceiling, pauses_writes, ..allowance });
-        self.engine.node().memory().set_near_limit(is_near_limit);
         let Self { headroom, throttle, .. } = &*self;
         throttle.allow(headroom.read_allowance(resident), headroom.read_rate(resident), headroom.stream_rate(resident));
         if is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
