@@ -13,6 +13,7 @@ use tokio::{sync::Notify, time::sleep};
 use super::{
     request_key,
     storage::{Cluster, Storage, Unavailable},
+    url_version,
 };
 
 /// Beyond this many bytes of pending keys, all responses of the origin are invalidated instead.
@@ -67,9 +68,9 @@ impl Invalidations {
         Self { cluster, pending: Mutex::new(pending), added: Notify::new() }
     }
 
-    /// Deletes a response from the cluster, now or as soon as possible.
-    pub(crate) async fn invalidate(&self, key: Bytes) {
-        if delete_response(&*self.cluster, key.clone()).await.is_err() {
+    /// Deletes a response from the cluster, now or as soon as possible. A retry covers the whole URL.
+    pub(crate) async fn invalidate(&self, key: Bytes, scope: Scope) {
+        if scope.delete(&*self.cluster, &key).await.is_err() {
             self.pending.lock().add(key);
             self.added.notify_one();
         }
@@ -103,8 +104,27 @@ impl Invalidations {
     }
 }
 
+/// Which responses of a URL a write invalidates.
+#[derive(Clone, Copy)]
+pub(crate) enum Scope {
+    Url,
+    /// Of a URL with a [version](url_version), not the cached `POST`s.
+    Get,
+}
+
+impl Scope {
+    pub(crate) async fn delete(self, storage: &dyn Storage, url: &Bytes) -> Result<(), Unavailable> {
+        let key = match self {
+            Self::Url => Some(url.clone()),
+            Self::Get => url_version::find(storage, url).await?,
+        };
+        let Some(key) = key else { return Ok(()) };
+        delete_response(storage, key).await
+    }
+}
+
 /// Revokes the fill token first: a fill in progress may have read the old content, and must not store it afterwards.
-pub(crate) async fn delete_response(storage: &dyn Storage, key: Bytes) -> Result<(), Unavailable> {
+async fn delete_response(storage: &dyn Storage, key: Bytes) -> Result<(), Unavailable> {
     storage.delete(request_key::of_fill(&key)).await?;
     storage.delete(key).await
 }

@@ -48,6 +48,7 @@ mod storage;
 mod stored;
 mod tags;
 mod upstream;
+mod url_version;
 mod warm;
 
 pub use self::{

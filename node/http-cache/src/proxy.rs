@@ -180,10 +180,9 @@ impl Proxy {
     async fn respond_from_cache(&self, request: CacheableRequest) -> Response<Body> {
         let upstream = &self.upstream;
         let request = Arc::new(request);
-        let exchange =
-            |storage: Arc<dyn Storage>| Exchange { upstream: upstream.clone(), request: request.clone(), storage };
-        if !upstream.invalidations.is_pending(&request.key)
-            && let Ok(response) = exchange(upstream.cluster.clone()).respond().await
+        let exchange = |storage: Arc<dyn Storage>| Exchange::run(upstream.clone(), request.clone(), storage);
+        if !upstream.invalidations.is_pending(&request_key::url_of(&request.key))
+            && let Ok(response) = exchange(upstream.cluster.clone()).await
         {
             return response;
         }
@@ -191,7 +190,7 @@ impl Proxy {
             // Warming the fallback cache would only add load.
             return from_fallback(failed(&Busy.into()));
         }
-        let response = exchange(upstream.fallback.clone()).respond().await;
+        let response = exchange(upstream.fallback.clone()).await;
         from_fallback(response.unwrap_or_else(|error| failed(&error.into())))
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::{Method, header, http::request::Parts};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{body_memory::Reservation, forwarded, request_headers::HeaderRules, request_key, stored::Variants, warm};
+use super::{body_memory::Reservation, forwarded, request_headers::HeaderRules, request_key, warm};
 
 /// A request's share of the node's limits. Tasks that outlive the client's connection keep it.
 pub(crate) struct Permits {
@@ -52,10 +52,6 @@ impl CacheableRequest {
     /// Is equal for requests that may share a response with this `Vary`.
     pub(crate) fn fingerprint(&self, vary: &[String]) -> String {
         request_key::fingerprint(&self.to_origin.headers, &self.selecting(vary))
-    }
-
-    pub(crate) fn variant_key(&self, variants: &Variants) -> Bytes {
-        request_key::of_variant(&self.key, variants, &self.fingerprint(&variants.headers))
     }
 
     /// Whether the response is a variant of its URL even without `Vary`. Public addresses and keyed headers have

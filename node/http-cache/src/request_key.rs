@@ -2,7 +2,8 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `http:NAME:/path`, for a `POST` with `#HASH` | the response's head, or its `Vary`; empty during a miss |
+//! | `http:NAME:/path` | the response's head, or its `Vary`; empty during a miss |
+//! | `…#vID`, for a `POST` with `#HASH` | the same, if the URL's key has a [version](super::url_version) |
 //! | `…#ID:HASH` | one variant, by `Vary`, the public address and the [keyed](HeaderRules::keyed) headers |
 //! | `…#body:ID` | a body |
 //! | `…#fill` | the fill lease of a response or a variant, and after a failed fill the error |
@@ -69,6 +70,11 @@ pub(crate) fn of_post(origin: &str, parts: &Parts, body_hash: &[u8], rules: &Hea
     hash.update(fingerprint(&shared, &addresses));
     hash.update(body_hash);
     with_suffix(&of_path(origin, parts), &hex(hash))
+}
+
+/// Returns the beginning of a key that names its URL.
+pub(crate) fn url_of(key: &Bytes) -> Bytes {
+    key.slice(..key.iter().position(|byte| *byte == b'#').unwrap_or(key.len()))
 }
 
 pub(crate) fn of_tag(origin: &str, tag: &str) -> Bytes {

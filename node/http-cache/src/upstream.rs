@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use hyper::{HeaderMap, Response, body::Incoming, http::request};
+use hyper::{HeaderMap, Method, Response, body::Incoming, http::request};
 use mizuya_settings::Origin as Settings;
 use mizuya_wire::stats::OriginTraffic;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use super::{
     fallback::FallbackCache,
     forwarded::{LOCATIONS, PublicAddress, is_client_address},
     freshness::has_directive,
-    invalidations::{Invalidations, delete_response},
+    invalidations::{Invalidations, Scope},
     load::{Load, MAX_QUEUE_WAIT},
     origin::{Body, BufferedBody, Error, Origin, passed_on},
     request_headers::HeaderRules,
@@ -132,9 +132,12 @@ impl Upstream {
             let paths = urls.flat_map(|url| public.paths_of(url, self.url()));
             let mut keys: BTreeSet<_> = paths.map(|path| request_key::of_target(name, &path)).collect();
             keys.insert(request_key::of_path(name, parts));
+            // Otherwise each miss of a POST would invalidate all others.
+            let keeps_posts = parts.method == Method::POST && self.settings.request_bodies.is_some();
+            let scope = if keeps_posts { Scope::Get } else { Scope::Url };
             for key in keys {
-                let _ = delete_response(&*self.fallback, key.clone()).await;
-                self.invalidations.invalidate(key).await;
+                let _ = scope.delete(&*self.fallback, &key).await;
+                self.invalidations.invalidate(key, scope).await;
             }
         }
         Ok(response)

@@ -49,8 +49,8 @@ impl Exchange {
         }
         self.upstream.cluster.count_comparison(if is_equal { Comparison::Equal } else { Comparison::Different });
         if !is_equal {
-            tracing::info!(key = %self.request.key.escape_ascii(), "the cached response differed from the origin's");
-            let _ = self.storage.delete(self.request.key.clone()).await;
+            tracing::info!(key = %self.key.escape_ascii(), "the cached response differed from the origin's");
+            let _ = self.storage.delete(self.key.clone()).await;
             self.expire_body(cached.id).await;
         }
     }
@@ -68,6 +68,6 @@ impl Exchange {
         }
         let read = self.read_body(response.into_body()).await;
         let (BufferedBody::Whole(body), _reservation) = read.ok()? else { return None };
-        Some(self.storage.get(request_key::of_body(&self.request.key, cached.id)).await.ok()?? == body)
+        Some(self.storage.get(request_key::of_body(&self.key, cached.id)).await.ok()?? == body)
     }
 }

@@ -56,18 +56,18 @@ impl Exchange {
     /// Requests the response from the origin, renewing the lease meanwhile. Without a lease, nothing is stored.
     pub(super) async fn fill(self, found: Found, lease: Option<Lease>) -> Response<Body> {
         let Some(lease) = lease else { return self.ask_origin(&found, None).await };
-        let key = &self.request.key;
         let keep_lease = async {
             loop {
                 sleep(RENEW_INTERVAL).await;
                 self.renew(&lease).await;
-                let _ = self.storage.prolong(key.clone(), LEASE).await;
+                let _ = self.prolong(LEASE).await;
             }
         };
         if found.value.is_none() && found.variants.is_none() {
-            let _ = self.storage.set_if_absent(key.clone(), Bytes::new(), LEASE).await;
+            let _ = self.storage.set_if_absent(self.key.clone(), Bytes::new(), LEASE).await;
+            let _ = self.prolong_version(LEASE).await;
         } else {
-            let _ = self.storage.prolong(key.clone(), LEASE).await;
+            let _ = self.prolong(LEASE).await;
         }
         if let Some(id) = found.orphaned_body {
             self.expire_body(id).await;
@@ -134,7 +134,7 @@ impl Exchange {
         let (freshness, ttl) = self.freshness(&parts)?;
         let response = self.serve(parts.clone(), stale, "hit; fwd=stale; fwd-status=304").await?;
         if lease.is_some() {
-            let _ = self.storage.expire(request_key::of_body(&self.request.key, stale.id), ttl).await;
+            let _ = self.storage.expire(request_key::of_body(&self.key, stale.id), ttl).await;
         }
         let stored = Stored::Response(Box::new(CachedResponse { freshness, ..(**stale).clone() }));
         self.commit(found, lease, &parts.headers, NewEntry { stored, body: None, ttl, sent }).await;
@@ -225,7 +225,7 @@ impl Exchange {
         match cached_error::encode(&error, |vary| self.request.fingerprint(vary)) {
             Some(value) if !settings.error_ttl.is_zero() => {
                 // The error counts only as long as the URL's key exists.
-                let _ = self.storage.prolong(self.request.key.clone(), settings.error_ttl + LEASE).await;
+                let _ = self.prolong(settings.error_ttl + LEASE).await;
                 self.end_fill(lease, value, settings.error_ttl).await;
             }
             _ => self.end_fill(lease, Bytes::new(), UNSHARED_ERROR_TTL).await,
@@ -275,14 +275,14 @@ impl Exchange {
         if found.variants.as_ref().is_some_and(|known| vary.iter().any(|name| !known.headers.contains(name))) {
             // The response now varies on more headers. One variant's lease doesn't cover rewriting the variant list, so
             // delete it.
-            let _ = self.storage.delete(self.request.key.clone()).await;
+            let _ = self.storage.delete(self.key.clone()).await;
             self.release(lease).await;
             return false;
         }
         let is_written = self.write(found, &vary, headers, entry).await.unwrap_or(false);
         if !self.release(lease).await {
             // The key may have been that of a later fill, after the invalidation that has revoked the lease.
-            let _ = self.storage.delete(self.request.key.clone()).await;
+            let _ = self.storage.delete(self.key.clone()).await;
             return false;
         }
         // A prefetch is not announced, or caches that warm each other would never stop.
@@ -312,7 +312,7 @@ impl Exchange {
         entry: NewEntry,
     ) -> Result<bool, Unavailable> {
         let NewEntry { mut stored, body, ttl, sent } = entry;
-        let key = &self.request.key;
+        let key = &self.key;
         if let Stored::Response(cached) = &mut stored {
             let versions = tags::versions(&*self.storage, &self.upstream.settings.name, headers, ttl, sent).await?;
             let Some(versions) = versions else { return Ok(false) };
@@ -321,6 +321,7 @@ impl Exchange {
                 self.storage.set(request_key::of_body(key, cached.id), body, ttl).await?;
             }
         }
+        self.prolong_version(ttl).await?;
         if found.variants.is_some() {
             // An invalidation doesn't revoke a variant's lease. It deletes the list of variants, which must stay
             // deleted.
@@ -329,7 +330,7 @@ impl Exchange {
         }
         if !vary.is_empty() || self.request.needs_variant() {
             let variants = Variants { headers: vary.to_vec(), id: rand::random() };
-            let variant = self.request.variant_key(&variants);
+            let variant = self.variant_key(&variants);
             self.storage.set(variant, stored.encode(), ttl).await?;
             stored = Stored::Variants(variants);
         }
@@ -365,7 +366,7 @@ impl Exchange {
 
     /// Sets the TTL of an obsolete body to `REPLACED_BODY_TTL`.
     pub(super) async fn expire_body(&self, id: u64) {
-        let _ = self.storage.expire(request_key::of_body(&self.request.key, id), REPLACED_BODY_TTL).await;
+        let _ = self.storage.expire(request_key::of_body(&self.key, id), REPLACED_BODY_TTL).await;
     }
 
     pub(super) async fn read_body(&self, body: Incoming) -> Result<(BufferedBody, Reservation), Error> {

@@ -36,9 +36,7 @@ enum Role {
 }
 
 impl Exchange {
-    /// Serves the request. Fails only before the origin is contacted, so that the caller can retry with another
-    /// storage.
-    pub(crate) async fn respond(self) -> Result<Response<Body>, Unavailable> {
+    pub(super) async fn respond(self) -> Result<Response<Body>, Unavailable> {
         let request = &self.request;
         let mut pause = FIRST_PAUSE;
         loop {
@@ -75,11 +73,11 @@ impl Exchange {
     }
 
     pub(super) async fn find(&self) -> Result<Found, Unavailable> {
-        let key = &self.request.key;
+        let key = &self.key;
         let mut found = Found { key: key.clone(), value: self.storage.get(key.clone()).await?, ..Found::default() };
         let mut stored = found.value.as_ref().and_then(Stored::decode);
         if let Some(Stored::Variants(variants)) = stored {
-            found.key = self.request.variant_key(&variants);
+            found.key = self.variant_key(&variants);
             found.variants = Some(variants);
             found.value = self.storage.get(found.key.clone()).await?;
             stored = found.value.as_ref().and_then(Stored::decode);
@@ -203,7 +201,7 @@ impl Exchange {
         else {
             return Some(self.bypass().await);
         };
-        let body = self.storage.get(request_key::of_body(&self.request.key, cached.id)).await.ok()??;
+        let body = self.storage.get(request_key::of_body(&self.key, cached.id)).await.ok()??;
         Some(with_status(buffered(&self.request.from_client, parts, body, reservation), cache_status))
     }
 

@@ -14,23 +14,63 @@ mod compare;
 mod fill;
 mod lookup;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use hyper::Response;
 
 use super::{
+    origin::Body,
     request::CacheableRequest,
-    storage::Storage,
+    request_key,
+    storage::{Storage, Unavailable},
     stored::{CachedResponse, Variants},
     upstream::Upstream,
+    url_version,
 };
 
 #[derive(Clone)]
 pub(crate) struct Exchange {
-    pub(crate) upstream: Arc<Upstream>,
-    pub(crate) request: Arc<CacheableRequest>,
+    upstream: Arc<Upstream>,
+    request: Arc<CacheableRequest>,
     /// The cluster or the fallback cache.
-    pub(crate) storage: Arc<dyn Storage>,
+    storage: Arc<dyn Storage>,
+    /// The request's key, with the version of its URL if that has one.
+    key: Bytes,
+}
+
+impl Exchange {
+    /// Serves a request. Fails only before the origin is contacted, so that the caller can retry with another storage.
+    pub(crate) async fn run(
+        upstream: Arc<Upstream>,
+        request: Arc<CacheableRequest>,
+        storage: Arc<dyn Storage>,
+    ) -> Result<Response<Body>, Unavailable> {
+        let mut key = request.key.clone();
+        if upstream.settings.request_bodies.is_some() {
+            let url = request_key::url_of(&key);
+            let versioned = url_version::find_or_create(&*storage, &url, fill::LEASE).await?;
+            key = [&versioned[..], &key[url.len()..]].concat().into();
+        }
+        Self { upstream, request, storage, key }.respond().await
+    }
+
+    /// Keeps the request's key for at least `ttl`, if it exists, and the version by which it is found.
+    async fn prolong(&self, ttl: Duration) -> Result<(), Unavailable> {
+        self.prolong_version(ttl).await?;
+        self.storage.prolong(self.key.clone(), ttl).await
+    }
+
+    async fn prolong_version(&self, ttl: Duration) -> Result<(), Unavailable> {
+        if self.upstream.settings.request_bodies.is_some() {
+            self.storage.prolong(request_key::url_of(&self.key), ttl).await?;
+        }
+        Ok(())
+    }
+
+    fn variant_key(&self, variants: &Variants) -> Bytes {
+        request_key::of_variant(&self.key, variants, &self.request.fingerprint(&variants.headers))
+    }
 }
 
 /// The right to fill a response or one of its variants.

@@ -264,3 +264,16 @@ async fn a_rule_compresses_responses_and_every_node_serves_them_whole() {
     }
     assert_eq!(service.requests("/large"), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalidating_a_url_covers_its_posts_and_a_post_invalidates_only_its_get() {
+    let Setup { cluster, ports, .. } = &Setup::start(1, language_model(&[])).await;
+    let path = "/messages?cache-control=max-age=600";
+    let post = async |caller| ports[0].post(path, &[("x-api-key", caller)]).await.body;
+    let get = async || ports[0].get(path, &[]).await.body;
+    assert_eq!([get().await, get().await, post("a").await, post("b").await], ["1", "1", "2", "3"]);
+    assert_eq!([post("a").await, get().await, post("b").await], ["2", "4", "3"]);
+    cluster.client(1).expect(&[(&format!("INVALIDATE http:shop:{path}"), ":1")]);
+    assert_eq!([get().await, post("a").await, post("b").await, post("a").await], ["5", "6", "7", "6"]);
+    assert_eq!([ports[0].send("PUT", path, &[], "new").await.body, post("a").await], ["8", "9"]);
+}
