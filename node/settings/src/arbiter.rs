@@ -32,7 +32,8 @@ impl Settings {
             "peers: an arbiter needs two other members; list all three here, and on the others".to_owned()
         } else if self.replica_count > holders {
             format!(
-                "replica_count: an arbiter holds no keys, so {holders} copies are the most; lower it on all members"
+                "replica_count: an arbiter holds no keys, so a key can have at most {holders} copies; lower it on all \
+                 members"
             )
         } else {
             return Ok(());
@@ -84,7 +85,7 @@ mod tests {
     fn an_arbiter_refuses_settings_that_count_it_as_a_holder() {
         let problem = |text| Settings::load(text).unwrap().settings.for_arbiter().err().map(|error| error.to_string());
         assert_eq!(problem("{peers: ['b:3322', 'c:3322']}"), None);
-        assert!(problem("{peers: ['b:3322', 'c:3322'], replica_count: 3}").unwrap().contains("2 copies are the most"));
+        assert!(problem("{peers: ['b:3322', 'c:3322'], replica_count: 3}").unwrap().contains("at most 2 copies"));
         assert!(problem("{peers: ['b:3322']}").unwrap().contains("list all three"));
     }
 }

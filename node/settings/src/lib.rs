@@ -33,6 +33,7 @@ mod origin;
 pub mod permissions;
 mod protected_mode;
 pub mod quorum;
+mod refused_edit;
 mod units;
 mod unknown;
 

@@ -42,6 +42,8 @@ const COMMAND_NAMES: &str = include_str!("command_names.txt");
 const DATABASES: u8 = 16;
 /// Rules of a user that may do nothing.
 pub const NOTHING: &str = "-@all";
+/// Rules of a user that may do everything.
+pub const EVERYTHING: &str = "~* &* +@all";
 
 /// One word of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,12 +1,12 @@
 //! Follows the settings file of a running node (rule O1, live settings).
 //!
-//! A version of the file is used as a whole or not at all. While it can't be used, the node keeps the last good one and
-//! reports the problem `SettingsInvalid`.
+//! While a version of the file can't be used, the node keeps the last good one and reports the problem
+//! `SettingsInvalid`. Only the users' permissions [take effect anyway](Auth::with_refused).
 
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use mizuya_settings::Settings;
+use mizuya_settings::{Auth, Settings};
 use mizuya_wire::{Reason, admin::Problem};
 
 use super::arguments::Run;
@@ -42,14 +42,26 @@ impl Reloader {
         Self { file, running, accepted_text: None, error: None, is_error_lasting: false }
     }
 
-    /// Reads the file. Returns the settings to run with, if it has a new version that can be used.
+    /// Reads the file. Returns the settings to run with, if they have changed.
     pub(super) fn poll(&mut self) -> Option<&Settings> {
         let result = self.reload();
         let error = result.as_ref().err().map(|error| format!("{error:#}"));
         self.is_error_lasting = error.is_some() && self.error.is_some();
         self.error = error;
-        self.running = result.ok()??;
+        if let Ok(settings) = result {
+            self.running = settings?;
+        } else {
+            self.running.auth = self.auth_of_refused_file()?;
+            // The former text must take effect again if the edit is reverted.
+            self.accepted_text = None;
+        }
         Some(&self.running)
+    }
+
+    /// Returns `None` if the refused file changes nothing.
+    fn auth_of_refused_file(&self) -> Option<Auth> {
+        let text = mizuya_text::read(&self.file.path).ok().filter(|_| self.is_error_lasting)?;
+        Some(self.running.auth.with_refused(&Auth::in_file(&text)?)).filter(|auth| *auth != self.running.auth)
     }
 
     pub(super) fn problem(&self, member: &str) -> Option<Problem> {
@@ -158,6 +170,25 @@ mod tests {
         let before = reloader.running.auth.clone();
         fs::write(&file, "mode: single").unwrap();
         assert_eq!(reloader.poll().unwrap().auth, before);
+    }
+
+    #[test]
+    fn a_user_is_revoked_although_the_rest_of_the_file_is_refused() {
+        let (file, mut reloader) = started(Run::default());
+        let users = tempfile::tempdir().unwrap();
+        fs::write(users.path().join("bob"), "secret").unwrap();
+        let dir = users.path().display().to_string();
+        reloader.running.auth.dir = Some(dir.clone());
+        let mut rules_of_bob = |app: &str, bob: &str| {
+            let auth = format!("{{dir: '{dir}', permissions: {{app: '{app}', bob: '{bob}'}}}}");
+            fs::write(&file, format!("mode: single\nauth: {auth}")).unwrap();
+            reloader.poll();
+            reloader.poll();
+            (reloader.running.auth.permissions["bob"].clone(), reloader.problem("a").is_some())
+        };
+        assert_eq!(rules_of_bob("+get", "+set"), ("+set".to_owned(), false));
+        assert_eq!(rules_of_bob("-dell", "off"), ("-@all".to_owned(), true));
+        assert_eq!(rules_of_bob("+get", "+set"), ("+set".to_owned(), false));
     }
 
     #[test]

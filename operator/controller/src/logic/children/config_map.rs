@@ -17,7 +17,7 @@ use mizuya_settings::{
     Auth, ClientLimits, Drill, Environments, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings, Sizing,
     Tls, TrafficDistribution, permissions, quorum::MemberQuorum,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{DesiredState, RenderError, bytes, invalidation, loads, pod_size::grace_period};
 use crate::{
@@ -50,6 +50,23 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     if let Some(spec) = &desired.cluster.spec.postgres {
         files.insert(invalidation::FILE.to_owned(), invalidation::settings(desired, spec)?);
     }
+    Ok(with_files(desired, files))
+}
+
+/// Returns the `live` object with the [permissions of a refused spec](Auth::with_refused), if they change it.
+pub fn with_refused_auth(desired: &DesiredState<'_>, live: &Value) -> Option<ConfigMap> {
+    let crd::Auth { allow_anonymous, permissions, .. } = desired.cluster.spec.auth.clone()?;
+    let edit = Auth { dir: Some(USERS_FOLDER.to_owned()), anonymous: allow_anonymous, permissions };
+    let mut files: BTreeMap<String, String> = serde_json::from_value(live["data"].clone()).ok()?;
+    let mut settings = Settings::load(files.get(FILE)?).ok()?.settings;
+    settings.auth = Some(settings.auth.with_refused(&edit)).filter(|auth| *auth != settings.auth)?;
+    settings.revision = String::new();
+    settings.revision = revision(&settings);
+    files.insert(FILE.to_owned(), settings.to_yaml().ok()?);
+    Some(with_files(desired, files))
+}
+
+fn with_files(desired: &DesiredState<'_>, files: BTreeMap<String, String>) -> ConfigMap {
     let mut metadata = desired.id.metadata(Child::Settings);
     if let Some(id) = desired.stored_cluster_id {
         metadata.annotations.get_or_insert_default().insert(CLUSTER_ID_ANNOTATION.to_owned(), id.to_owned());
@@ -57,7 +74,7 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     if desired.has_default_password {
         metadata.annotations.get_or_insert_default().insert(DEFAULT_PASSWORD_ANNOTATION.to_owned(), true.to_string());
     }
-    Ok(ConfigMap { metadata, data: Some(files), ..ConfigMap::default() })
+    ConfigMap { metadata, data: Some(files), ..ConfigMap::default() }
 }
 
 /// Builds the nodes' settings, and validates them as a node would.

@@ -1,10 +1,10 @@
 //! Plans the creations, corrections and deletions that make the children match the spec (rule O14, only differences).
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{step::KubernetesWrite, volume_changes::claim_templates_differ};
 use crate::logic::{
-    children::{DesiredState, RenderError},
+    children::{DesiredState, RenderError, config_map},
     drift,
     names::Child,
     observed::KubernetesState,
@@ -61,6 +61,14 @@ pub fn forbidden_egress(kubernetes: &KubernetesState, desired: &DesiredState<'_>
         child_write(kubernetes, desired, child).ok()?.filter(|_| is_open)
     };
     [Child::NetworkPolicy, Child::InvalidationPolicy].into_iter().filter_map(write).collect()
+}
+
+/// Returns the write that gives the nodes the users' permissions. An invalid spec must not keep a revoked user at work.
+pub fn permissions(kubernetes: &KubernetesState, desired: &DesiredState<'_>) -> Option<KubernetesWrite> {
+    let child = Child::Settings;
+    let live = kubernetes.children.get(&child).filter(|_| !kubernetes.cluster.spec.paused)?;
+    let manifest = drift::with_rendered_hash(json!(config_map::with_refused_auth(desired, live)?));
+    Some(KubernetesWrite::ApplyChild { child, changed_field: drift::first_difference(&manifest, live), manifest })
 }
 
 /// Returns the write that lowers the `StatefulSet` to `to` pods (rule O7, leader and live reads). `None` if the

@@ -47,8 +47,8 @@ pub fn have_taken_effect(observed: &Observed) -> bool {
 }
 
 /// Annotates each pod whose node may still use old settings, credentials or certificates, so that the kubelet updates
-/// the mounted `ConfigMap` and Secrets immediately. `revision` is the revision of the newest settings file, or
-/// `None` if the spec is refused.
+/// the mounted `ConfigMap` and Secrets immediately. `revision` is the revision of the newest settings file, if
+/// there is one.
 pub fn refreshes(observed: &Observed, revision: Option<&str>) -> Vec<Step> {
     let credentials = &observed.credentials;
     let has_old_secret =

@@ -422,3 +422,26 @@ fn compound_durations_and_fractional_quantities_reach_the_nodes_and_the_volumes(
     let error = world.reconcile(usize::MAX).invalid_spec.unwrap();
     assert!(error.starts_with("rules: maxMemory: '100Ei' must be a size"), "{error}");
 }
+
+#[test]
+fn a_user_is_revoked_although_the_rest_of_the_spec_is_refused() {
+    let auth = |app: &str, bob: &str| {
+        let permissions = [("app", app), ("bob", bob)].map(|(user, rules)| (user.to_owned(), rules.to_owned()));
+        Some(Auth { secret_name: Some("users".into()), permissions: permissions.into(), ..Auth::default() })
+    };
+    let mut world = World::settled_with(CacheClusterSpec { auth: auth("+get", "+set"), ..CacheClusterSpec::default() });
+    let settings = |world: &World| {
+        let text = world.kubernetes.children[&Child::Settings]["data"]["settings.yaml"].as_str().unwrap();
+        mizuya_settings::Settings::load(text).unwrap().settings
+    };
+    let mut expected = settings(&world);
+    world.edit(|spec| spec.auth = auth("-dell", "off"));
+    world.run(3);
+    let revoked = settings(&world);
+    assert_ne!(revoked.revision, expected.revision);
+    expected.revision.clone_from(&revoked.revision);
+    expected.auth.permissions.insert("bob".to_owned(), "-@all".to_owned());
+    assert_eq!(revoked, expected);
+    let (_, decided) = world.decide();
+    assert_eq!((decided.steps.len(), reason(&decided.progress)), (0, "ConfigRefused"));
+}
