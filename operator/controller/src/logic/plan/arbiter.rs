@@ -4,7 +4,7 @@
 //! down: it stops only while the nodes have a quorum without it, and no node stops while it is missing.
 //! [`super::arbiter_changes`] plans the steps.
 
-use mizuya_settings::quorum::Quorums;
+use mizuya_settings::quorum::{MemberQuorum, Quorums};
 use mizuya_wire::{
     ARBITERS_SINCE_PROTOCOL, Reason,
     admin::{MemberState, MemberSummary, StatusReply},
@@ -51,10 +51,26 @@ fn nodes_know_arbiters(observed: &Observed) -> bool {
     }
 }
 
-/// Returns the quorums of the cache with `replicas` nodes. An arbiter that a running pair lacks doesn't count.
+/// Whether two nodes are the only voters of a cache that should have more. With `auto`, each could go on alone.
+pub fn lacks_third_voter(observed: &Observed) -> bool {
+    let kubernetes = &observed.kubernetes;
+    let Some(reply) = observed.nodes.newest_reply() else { return false };
+    let voters = reply.members.iter().chain(&reply.arbiters).filter(|member| member.has_vote && has_joined(member));
+    kubernetes.cluster.spec.pair_needs_arbiter()
+        && kubernetes.desired_replicas() >= 2
+        && nodes_know_arbiters(observed)
+        && voters.map(|member| observed.nodes.ordinal(member).is_some()).eq([true; 2])
+}
+
+/// Returns the member quorum that the nodes should use. A missing third voter counts as one that is down.
+pub(super) fn member_quorum(observed: &Observed) -> MemberQuorum {
+    let of_spec = observed.kubernetes.cluster.spec.effective_replication().member_count_quorum;
+    if lacks_third_voter(observed) { MemberQuorum::Fixed(2) } else { of_spec }
+}
+
+/// Returns the quorums of the cache with `replicas` nodes.
 pub fn quorums(observed: &Observed, replicas: u32) -> Quorums {
-    let is_lacking = is_pair(observed) == Some(true) && !observed.nodes.arbiter().is_some_and(has_joined);
-    let has_arbiter = replicas == 2 && is_needed(observed) && !is_lacking;
+    let has_arbiter = replicas == 2 && is_needed(observed);
     Quorums { has_arbiter, ..observed.kubernetes.cluster.spec.quorums(replicas) }
 }
 
@@ -66,9 +82,9 @@ pub(super) fn is_kept_out(observed: &Observed) -> bool {
     has_no_place && observed.nodes.newest_reply().is_some() && observed.nodes.arbiter().is_none()
 }
 
-/// Whether the nodes count on a vote that the arbiter doesn't give.
+/// Whether the nodes count on a third vote that they don't get.
 pub fn is_missed(observed: &Observed) -> bool {
-    is_needed(observed) && observed.nodes.arbiter().is_some() && !is_active(observed)
+    lacks_third_voter(observed) || is_needed(observed) && observed.nodes.arbiter().is_some() && !is_active(observed)
 }
 
 /// Whether the nodes keep their quorum if the arbiter stops now.
@@ -92,11 +108,12 @@ pub(super) fn has_pod(observed: &Observed) -> bool {
     observed.kubernetes.arbiter.pod.as_ref().is_some_and(|pod| !observed.is_on_lost_node(pod))
 }
 
-/// Checks that the arbiter lets a node stop. One that has no place doesn't hold the nodes back, because a scale-down
-/// may free its place.
+/// Checks that the arbiter lets a node stop. One that has no place doesn't hold a scale-down back, which may free
+/// its place.
 pub fn lets_a_node_stop(observed: &Observed) -> Result<(), String> {
     // A drain that has begun keeps the arbiter from being removed or replaced, and so must not wait for that.
-    if is_kept_out(observed) || is_active(observed) && !can_be_spared(observed) {
+    let has_begun = is_active(observed) && !can_be_spared(observed);
+    if has_begun || is_kept_out(observed) && !lacks_third_voter(observed) {
         return Ok(());
     }
     unfinished(observed).map_or(Ok(()), |(_, text)| Err(text))

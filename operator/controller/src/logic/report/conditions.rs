@@ -376,6 +376,9 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
     if !warnings.is_empty() {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
+    if reconciled.plan.replicas == 2 && arbiter::lacks_third_voter(observed) {
+        return ConditionValue::no(KIND, Reason::QuorumWarning, "both nodes must run until the arbiter has joined");
+    }
     if observed.kubernetes.cluster.spec.replication.factor == 1 {
         let message = "each key has one copy: planned changes hand the keys over, but those of a pod that crashes miss";
         return ConditionValue::no(KIND, Reason::SingleCopy, message);

@@ -48,19 +48,42 @@ fn a_scale_down_to_one_node_passes_the_pair_with_an_arbiter() {
     assert!(world.kubernetes.replicas() == 1 && world.kubernetes.arbiter.is_none());
 }
 
+fn pair_without_room_for_its_arbiter() -> World {
+    let mut world = World::new(CacheClusterSpec { replicas: 2, ..CacheClusterSpec::default() });
+    world.kubernetes.has_no_room_for_arbiter = true;
+    world.run(40);
+    world
+}
+
+#[test]
+fn a_pair_needs_both_nodes_and_stops_none_until_its_arbiter_has_joined() {
+    let mut world = pair_without_room_for_its_arbiter();
+    world.edit(|spec| spec.image = Some("good:1".into()));
+    world.run(40);
+    assert_eq!((world.nodes.quorum(), world.steps(&["evict"])), (2, vec!["evict the arbiter"]));
+    assert_eq!(world.kubernetes.children[&Child::DisruptionBudget]["spec"]["maxUnavailable"], 0);
+    assert!(condition(&world, "Resilient").1.contains("both nodes must run"));
+    world.kubernetes.has_no_room_for_arbiter = false;
+    world.run_until_rest(300);
+    world.assert_healthy();
+    assert_eq!(world.nodes.settings.unwrap().member_count_quorum, MemberQuorum::Auto.to_wire());
+}
+
+#[test]
+fn a_pair_without_its_arbiter_shrinks_to_one_node() {
+    let mut world = pair_without_room_for_its_arbiter();
+    world.edit(|spec| spec.replicas = 1);
+    world.run_until_rest(120);
+    world.assert_healthy();
+    assert_eq!(world.nodes.settings.unwrap().member_count_quorum, MemberQuorum::Auto.to_wire());
+}
+
 #[test]
 fn an_arbiter_without_room_does_not_wait_for_the_place_of_a_node_that_restarts() {
-    let mut world = World::settled(3);
-    world.kubernetes.has_no_room_for_arbiter = true;
-    world.edit(|spec| spec.replicas = 2);
-    world.run(40);
-    world.edit(|spec| spec.image = Some("good:1".into()));
-    for _ in 0..80 {
-        world.run(1);
-        let asks_for_a_pod = world.kubernetes.children[&Child::Arbiter]["spec"]["replicas"] == 1;
-        assert!(!asks_for_a_pod || world.kubernetes.pods.len() == 2, "{:?}", world.story);
-    }
-    assert!(world.steps(&["evict"]).ends_with(&["evict 1", "evict 0"]), "{:?}", world.story);
+    let mut world = pair_without_room_for_its_arbiter();
+    world.kubernetes.pods.remove(&1);
+    world.reconcile(usize::MAX);
+    assert_eq!(world.kubernetes.children[&Child::Arbiter]["spec"]["replicas"], 0, "{:?}", world.story);
 }
 
 fn grow_beyond_a_quota(world: &mut World) {
@@ -121,7 +144,7 @@ fn an_arbiter_without_room_holds_back_no_scale_down_and_the_status_names_the_way
     world.run(40);
     world.now += 300;
     world.run(2);
-    assert_eq!((world.kubernetes.replicas(), consistency(&world)), (2, "best-effort"));
+    assert_eq!((world.kubernetes.replicas(), world.nodes.quorum(), consistency(&world)), (2, 2, "read-after-write"));
     let (reason, message) = condition(&world, "Stalled");
     assert!(reason == "ArbiterMissing" && message.contains("memberCountQuorum to 1"), "{reason}: {message}");
     world.edit(|spec| spec.replication.member_count_quorum = MemberQuorum::Fixed(1));

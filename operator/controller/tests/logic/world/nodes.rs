@@ -399,9 +399,10 @@ impl Nodes {
     pub fn quorum(&self) -> u32 {
         let arbiters = u32::from(self.arbiter.is_some());
         let voters = self.members.values().filter(|member| member.state != MemberState::Down).count() as u32 + arbiters;
-        let is_one = self.settings.is_some_and(|settings| settings.member_count_quorum == 1);
+        let fixed = self.settings.map_or(0, |settings| settings.member_count_quorum);
         match self.members.len() as u32 + arbiters {
-            _ if is_one => 1,
+            _ if fixed == 1 => 1,
+            2 if fixed == 2 => 2,
             ..=2 => 1,
             4 if arbiters == 1 => 2,
             _ => voters.max(2) / 2 + 1,
