@@ -43,7 +43,7 @@ const DATABASES: u8 = 16;
 /// Rules of a user that may do nothing.
 pub const NOTHING: &str = "-@all";
 /// Rules of a user that may do everything.
-pub const EVERYTHING: &str = "~* &* +@all";
+pub(crate) const EVERYTHING: &str = "~* &* +@all";
 
 /// One word of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -119,6 +119,12 @@ pub fn parse(user: &str, rules: &str) -> Result<Vec<Rule>, String> {
         }
     }
     Ok(if is_enabled { parsed } else { Vec::new() })
+}
+
+/// Whether these rules disable their user, however invalid their other words are.
+pub(crate) fn is_off(rules: &str) -> bool {
+    let enables = |word| if let Ok(Word::Enables(enables)) = parse_word(word) { Some(enables) } else { None };
+    rules.split_whitespace().rev().find_map(enables) == Some(false)
 }
 
 /// Whether some rule allows commands, and no later rule forbids all.

@@ -1,45 +1,47 @@
-//! What an edit of `auth` changes although the file or spec that has it is refused.
+//! What an edit of the users' permissions changes although its file or spec is refused.
 //!
-//! No mistake elsewhere may keep a revoked user at work. So each user's rules take effect by themselves.
+//! No mistake elsewhere may keep a revoked user at work, so `off` always takes effect. Nothing else does: the rest may
+//! be meant for other users, or be the reason for the refusal.
+
+use std::collections::BTreeMap;
+
+use serde_yaml_ng::Value;
 
 use crate::{
-    Auth, document,
-    permissions::{self, EVERYTHING, NOTHING},
+    Auth,
+    credentials::DEFAULT_USER,
+    document,
+    permissions::{EVERYTHING, NOTHING, is_off},
 };
 
 impl Auth {
-    /// Reads only this section of a settings file, without its unknown settings.
-    pub fn in_file(text: &str) -> Option<Self> {
-        let mut section = document::parse(text).ok()?.get("auth")?.clone();
-        let fields = section.as_mapping_mut()?;
-        fields.retain(|name, _| matches!(name.as_str(), Some("dir" | "anonymous" | "permissions")));
-        serde_yaml_ng::from_value(section).ok()
+    /// Reads those entries of `auth.permissions` in a settings file that are text.
+    pub fn permissions_in(file: &str) -> BTreeMap<String, String> {
+        let text = |value: &Value| value.as_str().map(str::to_owned).or_else(|| Some(value.as_u64()?.to_string()));
+        let yaml = document::parse(file).unwrap_or_default();
+        let entries = yaml["auth"]["permissions"].as_mapping().into_iter().flatten();
+        entries.filter_map(|(user, rules)| Some((text(user)?, text(rules)?))).collect()
     }
 
-    /// Returns these settings with the valid rules of a refused `edit`. A user with invalid rules keeps the former
-    /// ones, unless the new ones say `off`. The edit neither admits anonymous clients, nor lifts all rules.
+    /// Returns these settings without the users that are `off` in the `edited` permissions.
     #[must_use]
-    pub fn with_refused(&self, edit: &Self) -> Self {
+    pub fn with_revocations(&self, edited: &BTreeMap<String, String>) -> Self {
         let mut auth = self.clone();
-        if self.dir.is_none() || edit.dir != self.dir {
+        if self.dir.is_none() || !edited.values().any(|rules| is_off(rules)) {
             return auth;
         }
-        if !edit.permissions.is_empty() {
-            let rules = |(user, rules): (&String, &String)| (user.clone(), self.usable_rules(user, rules));
-            auth.permissions = edit.permissions.iter().map(rules).collect();
+        if self.permissions.is_empty() {
+            // From the first entry on, users without one may do nothing.
+            let users = edited.keys().map(String::as_str).chain([DEFAULT_USER]);
+            auth.permissions = users.map(|user| (user.to_owned(), EVERYTHING.to_owned())).collect();
         }
-        auth.anonymous &= edit.anonymous && auth.check().is_ok();
+        for (user, rules) in &mut auth.permissions {
+            if edited.get(user).is_some_and(|rules| is_off(rules)) {
+                NOTHING.clone_into(rules);
+            }
+        }
+        auth.anonymous &= auth.check().is_ok();
         auth
-    }
-
-    fn usable_rules(&self, user: &str, edited: &str) -> String {
-        let is_off = || edited.split_whitespace().any(|word| word.eq_ignore_ascii_case("off"));
-        match permissions::parse(user, edited) {
-            Ok(rules) => permissions::to_text(&rules),
-            Err(_) if is_off() => NOTHING.to_owned(),
-            Err(_) if self.permissions.is_empty() => EVERYTHING.to_owned(),
-            Err(_) => self.permissions.get(user).map_or(NOTHING, String::as_str).to_owned(),
-        }
     }
 }
 
@@ -48,19 +50,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn valid_rules_and_revocations_take_effect_and_invalid_rules_do_not() {
-        let auth = |fields: &str| Auth::in_file(&format!("typo: 1\nauth: {{dir: /users, {fields}}}")).unwrap();
+    fn off_takes_effect_and_nothing_else_does() {
+        let auth = |fields: &str| serde_yaml_ng::from_str::<Auth>(&format!("{{dir: /users, {fields}}}")).unwrap();
         let both = "permissions: {app: '+get', bob: '+set'}";
+        let only_app = "permissions: {app: '+get', bob: '-@all'}";
         for (former, edit, expected) in [
-            (both, "permissions: {app: '-dell', bob: 'off'}", "permissions: {app: '+get', bob: '-@all'}"),
-            (both, "permissions: {app: '+ping', bob: 'off -dell'}", "permissions: {app: '+ping', bob: '-@all'}"),
-            (both, "permissions: {new: '+@all -dell'}", "permissions: {new: '-@all'}"),
-            (both, "permisions: {}, anonymous: true", both),
-            ("", "permissions: {app: '-dell', bob: 'off'}", "permissions: {app: '~* &* +@all', bob: '-@all'}"),
-            ("anonymous: true", "anonymus: true", ""),
-            ("anonymous: true", "anonymous: true, permissions: {default: 'off'}", "permissions: {default: '-@all'}"),
+            (both, "permissions: {app: '-dell', bob: off}", only_app),
+            (both, "permissions: {app: '+@all', bob: 'OFF -dell', new: '+@all'}", only_app),
+            (both, "dri: /other, anonymous: no, permissions: {x: , y: [+get], 12: +get, bob: off}", only_app),
+            (both, "anonymous: true, permissions: {bob: 'off on +@all'}", both),
+            (both, "permisions: {}", both),
+            ("anonymous: true", "anonymus: true, permissions: {bob: '+get'}", "anonymous: true"),
+            ("", "permissions: {a: -x, b: off}", "permissions: {a: '~* &* +@all', b: -@all, default: '~* &* +@all'}"),
+            ("anonymous: true", "permissions: {default: off}", "permissions: {default: '-@all'}"),
         ] {
-            assert_eq!(auth(former).with_refused(&auth(edit)), auth(expected), "{edit}");
+            let edited = Auth::permissions_in(&format!("auth: {{{edit}}}"));
+            assert_eq!(auth(former).with_revocations(&edited), auth(expected), "{edit}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Follows the settings file of a running node (rule O1, live settings).
 //!
 //! While a version of the file can't be used, the node keeps the last good one and reports the problem
-//! `SettingsInvalid`. Only the users' permissions [take effect anyway](Auth::with_refused).
+//! `SettingsInvalid`. Only [revocations](Auth::with_revocations) take effect anyway.
 
 use std::path::PathBuf;
 
@@ -61,7 +61,7 @@ impl Reloader {
     /// Returns `None` if the refused file changes nothing.
     fn auth_of_refused_file(&self) -> Option<Auth> {
         let text = mizuya_text::read(&self.file.path).ok().filter(|_| self.is_error_lasting)?;
-        Some(self.running.auth.with_refused(&Auth::in_file(&text)?)).filter(|auth| *auth != self.running.auth)
+        Some(self.running.auth.with_revocations(&Auth::permissions_in(&text))).filter(|auth| *auth != self.running.auth)
     }
 
     pub(super) fn problem(&self, member: &str) -> Option<Problem> {
@@ -71,7 +71,10 @@ impl Reloader {
         } else {
             "correct the file"
         };
-        let message = format!("{}: {error}. The last good settings stay in use; {fix}", self.file.path.display());
+        let message = format!(
+            "{}: {error}. The last good settings stay in use, except for users that are off; {fix}",
+            self.file.path.display()
+        );
         Some(Problem::new(Reason::SettingsInvalid, member, message))
     }
 
@@ -86,7 +89,8 @@ impl Reloader {
         // The rest of these sections describes the new folder. Alone, it could drop the permissions of the old users,
         // or require TLS that is being turned off.
         let Settings { auth, tls, .. } = &self.running;
-        let auth = if new.auth.dir == auth.dir { &new.auth } else { auth }.clone();
+        let auth =
+            if new.auth.dir == auth.dir { new.auth.clone() } else { auth.with_revocations(&new.auth.permissions) };
         let tls = if new.tls.dir == tls.dir { &new.tls } else { tls }.clone();
         let reloaded = self.running.clone().with_live(Settings { auth, tls, ..new });
         // A file that was cut off would reset every rule and permission.

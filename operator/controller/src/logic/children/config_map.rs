@@ -53,13 +53,12 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     Ok(with_files(desired, files))
 }
 
-/// Returns the `live` object with the [permissions of a refused spec](Auth::with_refused), if they change it.
-pub fn with_refused_auth(desired: &DesiredState<'_>, live: &Value) -> Option<ConfigMap> {
-    let crd::Auth { allow_anonymous, permissions, .. } = desired.cluster.spec.auth.clone()?;
-    let edit = Auth { dir: Some(USERS_FOLDER.to_owned()), anonymous: allow_anonymous, permissions };
+/// Returns the `live` object with the [revocations](Auth::with_revocations) of a refused spec, if they change it.
+pub fn with_revocations(desired: &DesiredState<'_>, live: &Value) -> Option<ConfigMap> {
+    let edited = &desired.cluster.spec.auth.as_ref()?.permissions;
     let mut files: BTreeMap<String, String> = serde_json::from_value(live["data"].clone()).ok()?;
     let mut settings = Settings::load(files.get(FILE)?).ok()?.settings;
-    settings.auth = Some(settings.auth.with_refused(&edit)).filter(|auth| *auth != settings.auth)?;
+    settings.auth = Some(settings.auth.with_revocations(edited)).filter(|auth| *auth != settings.auth)?;
     settings.revision = String::new();
     settings.revision = revision(&settings);
     files.insert(FILE.to_owned(), settings.to_yaml().ok()?);

@@ -63,11 +63,11 @@ pub fn forbidden_egress(kubernetes: &KubernetesState, desired: &DesiredState<'_>
     [Child::NetworkPolicy, Child::InvalidationPolicy].into_iter().filter_map(write).collect()
 }
 
-/// Returns the write that gives the nodes the users' permissions. An invalid spec must not keep a revoked user at work.
-pub fn permissions(kubernetes: &KubernetesState, desired: &DesiredState<'_>) -> Option<KubernetesWrite> {
+/// Returns the write that turns users off. An invalid spec must not keep them at work.
+pub fn revocations(kubernetes: &KubernetesState, desired: &DesiredState<'_>) -> Option<KubernetesWrite> {
     let child = Child::Settings;
     let live = kubernetes.children.get(&child).filter(|_| !kubernetes.cluster.spec.paused)?;
-    let manifest = drift::with_rendered_hash(json!(config_map::with_refused_auth(desired, live)?));
+    let manifest = drift::with_rendered_hash(json!(config_map::with_revocations(desired, live)?));
     Some(KubernetesWrite::ApplyChild { child, changed_field: drift::first_difference(&manifest, live), manifest })
 }
 

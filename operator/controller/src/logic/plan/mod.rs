@@ -60,7 +60,7 @@ pub mod zone_annotations;
 
 use adoption::adoption;
 use cancelled_operations::{cancelled_drains, cancelled_evictions, unplanned_restart_drain};
-use child_writes::{child_write, child_writes, forbidden_egress, lower_replicas, permissions};
+use child_writes::{child_write, child_writes, forbidden_egress, lower_replicas, revocations};
 use live_settings::changed_settings;
 use mizuya_wire::Reason;
 use name_conflicts::{minor_conflict, name_conflict};
@@ -353,7 +353,7 @@ impl Plan {
         let budget =
             kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
         let writes = budget.and_then(Result::ok).flatten().into_iter().chain(forbidden_egress(kubernetes, &desired));
-        self.steps = writes.chain(permissions(kubernetes, &desired)).map(Step::from).collect();
+        self.steps = writes.chain(revocations(kubernetes, &desired)).map(Step::from).collect();
         // A pod that restarts meanwhile needs its zone annotation to start.
         self.steps.extend(zone_annotations(kubernetes));
         self.steps.extend(refreshes(observed, kubernetes.settings_revision()));
