@@ -51,15 +51,18 @@ fn nodes_know_arbiters(observed: &Observed) -> bool {
     }
 }
 
-/// Whether two nodes are the only voters of a cache that should have more. With `auto`, each could go on alone.
+/// Whether two nodes are the only members of a cache that should have more. With `auto`, each could go on alone.
 pub fn lacks_third_voter(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
     let Some(reply) = observed.nodes.newest_reply() else { return false };
-    let voters = reply.members.iter().chain(&reply.arbiters).filter(|member| member.has_vote && has_joined(member));
+    let members = || reply.members.iter().chain(&reply.arbiters).filter(|member| has_joined(member));
+    // A node that already goes on alone is not stopped.
+    let can_need_both = reply.member_quorum >= 2 || members().all(|member| member.has_vote && member.reachable);
     kubernetes.cluster.spec.pair_needs_arbiter()
         && kubernetes.desired_replicas() >= 2
         && nodes_know_arbiters(observed)
-        && voters.map(|member| observed.nodes.ordinal(member).is_some()).eq([true; 2])
+        && members().map(|member| observed.nodes.ordinal(member).is_some()).eq([true; 2])
+        && can_need_both
 }
 
 /// Returns the member quorum that the nodes should use. A missing third voter counts as one that is down.
@@ -76,10 +79,15 @@ pub fn quorums(observed: &Observed, replicas: u32) -> Quorums {
 
 /// Whether the running cluster has no arbiter, and Kubernetes has no place for its pod.
 pub(super) fn is_kept_out(observed: &Observed) -> bool {
+    has_no_place(observed) && observed.nodes.arbiter().is_none()
+}
+
+fn has_no_place(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
     let was_asked_for = kubernetes.arbiter.stateful_set.is_some() || minor_conflict(kubernetes).is_some();
-    let has_no_place = was_asked_for && kubernetes.arbiter.pod.as_ref().is_none_or(PodState::is_unschedulable);
-    has_no_place && observed.nodes.newest_reply().is_some() && observed.nodes.arbiter().is_none()
+    was_asked_for
+        && kubernetes.arbiter.pod.as_ref().is_none_or(PodState::is_unschedulable)
+        && observed.nodes.newest_reply().is_some()
 }
 
 /// Whether the nodes count on a third vote that they don't get.
@@ -113,7 +121,9 @@ pub(super) fn has_pod(observed: &Observed) -> bool {
 pub fn lets_a_node_stop(observed: &Observed) -> Result<(), String> {
     // A drain that has begun keeps the arbiter from being removed or replaced, and so must not wait for that.
     let has_begun = is_active(observed) && !can_be_spared(observed);
-    if has_begun || is_kept_out(observed) && !lacks_third_voter(observed) {
+    let has_no_vote = observed.nodes.arbiter().is_none_or(|arbiter| !arbiter.has_vote);
+    let shrinks = observed.kubernetes.current_replicas() > observed.kubernetes.desired_replicas();
+    if has_begun || shrinks && has_no_place(observed) && has_no_vote {
         return Ok(());
     }
     unfinished(observed).map_or(Ok(()), |(_, text)| Err(text))
