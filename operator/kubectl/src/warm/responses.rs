@@ -58,19 +58,46 @@ impl fmt::Display for Requested {
 
 /// Returns the paths of all `GET` responses of `origin` that the cache has stored.
 pub(super) async fn paths_in(cache: &mut Connection, origin: &str) -> Result<Vec<String>> {
-    let mut paths = BTreeSet::new();
+    let mut paths = Paths::default();
     let mut cursor = "0".to_owned();
     let prefix = mizuya_settings::Origin::key_prefix(origin);
     loop {
         let (next, keys) = cache.scan(&cursor, &prefix).await?;
         let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
-        // Keys with `#` hold parts of a response.
-        let path = |key: String| key.strip_prefix(&prefix).filter(|path| !path.contains('#')).map(str::to_owned);
-        paths.extend(keys.filter_map(path));
+        for key in keys {
+            paths.add(key.strip_prefix(&prefix).unwrap_or_default());
+        }
         if next == "0" {
-            return Ok(paths.into_iter().collect());
+            return Ok(paths.of_gets());
         }
         cursor = next;
+    }
+}
+
+/// Collects an origin's keys, without their prefix. Those with `#` hold parts of a response.
+#[derive(Default)]
+struct Paths {
+    all: BTreeSet<String>,
+    /// With `requestBodies`, a URL has a key even if only its `POST`s are cached. Its `GET` has the key `PATH#vID`.
+    with_version: BTreeSet<String>,
+    with_versioned_get: BTreeSet<String>,
+}
+
+impl Paths {
+    fn add(&mut self, key: &str) {
+        match key.split_once('#') {
+            None => _ = self.all.insert(key.to_owned()),
+            Some((path, rest)) if rest.starts_with('v') => {
+                let paths = if rest.contains('#') { &mut self.with_version } else { &mut self.with_versioned_get };
+                paths.insert(path.to_owned());
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn of_gets(self) -> Vec<String> {
+        let has_get = |path: &String| !self.with_version.contains(path) || self.with_versioned_get.contains(path);
+        self.all.into_iter().filter(has_get).collect()
     }
 }
 
@@ -175,4 +202,18 @@ async fn try_ask(
     let response = sender.send_request(request).await?;
     *connection = Some(sender);
     Ok(response)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_of_which_only_posts_are_cached_is_not_warmed() {
+        let mut paths = Paths::default();
+        for key in ["/a", "/a#body:1", "/b", "/b#v1", "/b#v1#body:2", "/c", "/c#v2#ab", "/gone#v3"] {
+            paths.add(key);
+        }
+        assert_eq!(paths.of_gets(), ["/a", "/b"]);
+    }
 }
