@@ -1,6 +1,6 @@
 //! Chooses the connection to close when there are too many.
 
-use std::{cmp::Reverse, net::IpAddr};
+use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
 
 use tokio::task::AbortHandle;
 
@@ -17,8 +17,9 @@ impl Connections {
         self.0.retain(|(_, task)| !task.is_finished());
         self.0.push((client, task));
         if self.0.len() > MAX_CONNECTIONS {
-            let count = |client: IpAddr| self.0.iter().filter(|(other, _)| *other == client).count();
-            let victim = (0..self.0.len()).min_by_key(|index| Reverse(count(self.0[*index].0)));
+            let mut counts = BTreeMap::<IpAddr, usize>::new();
+            self.0.iter().for_each(|(client, _)| *counts.entry(*client).or_default() += 1);
+            let victim = (0..self.0.len()).min_by_key(|index| Reverse(counts[&self.0[*index].0]));
             self.0.remove(victim.unwrap_or_default()).1.abort();
         }
     }
