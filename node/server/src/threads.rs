@@ -235,6 +235,11 @@ impl Threads {
         self.all.iter().map(stall).max().unwrap_or_default()
     }
 
+    /// Whether a thread is late, or has not caught up since, so that its sockets may have old input.
+    pub(crate) fn has_backlog(&self, now: Millis) -> bool {
+        self.all.iter().any(|thread| thread.pulse.recent_standstill(now).is_some())
+    }
+
     /// Moves an accepted connection to the thread with the fewest tasks, and serves it there as one of `tasks`. Waits
     /// while too many other connections are being handed over.
     pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(

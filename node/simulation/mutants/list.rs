@@ -71,6 +71,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "unread_confirmations_count_as_silence",
         "scenarios::load::a_stream_that_is_held_up_costs_neither_of_its_members_a_replica",
     ),
+    mutant("busy_member_counts_as_silent", "scenarios::load::a_member_whose_threads_lag_keeps_and_costs_no_mark"),
     mutant("failed_socket_ends_its_pipeline", SESSION_HISTORIES),
     mutant("late_write_of_a_closed_client_starts", SESSION_HISTORIES),
     mutant("push_interrupts_a_reply", SESSION_HISTORIES),

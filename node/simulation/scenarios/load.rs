@@ -1,6 +1,7 @@
 //! Heavy load on one partition, replica or client doesn't delay the others.
 
 use bytes::Bytes;
+use mizuya_cluster::effects::Effects;
 use mizuya_limits::Allowance;
 use mizuya_store::{
     partition::{Partition, partition_of},
@@ -246,9 +247,27 @@ fn a_replica_whose_changes_wait_behind_others_stays_in_sync() {
     assert_eq!(epochs(&cluster), before);
 }
 
-/// Rule W2, acknowledged writes. Host 1 takes 3 s for a change of host 0, which has a confirmation behind it.
+/// Rule W2, acknowledged writes.
 #[test]
 fn a_stream_that_is_held_up_costs_neither_of_its_members_a_replica() {
+    assert_marks_stay_while_host_1_is_slow(|cluster| {
+        set_room(cluster, 1, Allowance { is_at_limit: true, ..Allowance::UNLIMITED });
+        cluster.nodes.node(1).expect("the node runs").peers().stream_paused(cluster.nodes.name(0), cluster.clock(1));
+    });
+}
+
+/// Rule W2, acknowledged writes.
+#[test]
+fn a_member_whose_threads_lag_keeps_and_costs_no_mark() {
+    assert_marks_stay_while_host_1_is_slow(|cluster| {
+        let mut effects = Effects::default();
+        cluster.nodes.node(1).expect("the node runs").peers().report_backlog(cluster.clock(1), &mut effects);
+        cluster.apply_effects(1, effects);
+    });
+}
+
+/// Host 1 takes 3 s for a change of host 0, which has a confirmation behind it. Its server calls `report` meanwhile.
+fn assert_marks_stay_while_host_1_is_slow(report: impl Fn(&mut Cluster)) {
     let (mut cluster, partitions) = pair_of_many_partitions();
     let before = epochs(&cluster);
     let reverse = (0..256).find(|partition| hosts_of(&cluster, *partition) == (1, 0)).expect("a partition");
@@ -256,9 +275,8 @@ fn a_stream_that_is_held_up_costs_neither_of_its_members_a_replica() {
     cluster.begin(0, &words(&["SET", &key_of(&cluster, partitions[0]), &"x".repeat(300_000)]));
     cluster.run_for(10);
     cluster.begin(1, &words(&["SET", &key_of(&cluster, reverse), "value"]));
-    set_room(&cluster, 1, Allowance { is_at_limit: true, ..Allowance::UNLIMITED });
     for _ in 0..30 {
-        cluster.nodes.node(1).expect("the node runs").peers().stream_paused(cluster.nodes.name(0), cluster.clock(1));
+        report(&mut cluster);
         cluster.run_for(100);
     }
     assert_eq!(cluster.run_until_answers(2), [Reply::OK; 2]);

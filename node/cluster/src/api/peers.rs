@@ -63,6 +63,18 @@ impl PeersApi<'_> {
         }
     }
 
+    /// Reports that a thread works through a long queue, behind which the data streams of all peers may wait in both
+    /// directions. Call it again while that lasts (rule W2, acknowledged writes).
+    pub fn report_backlog(self, clock: Clock, effects: &mut Effects) {
+        let outboxes = &self.node.shared.outboxes;
+        for peer in outboxes.names() {
+            self.stream_paused(&peer, clock);
+            if !mutant!("busy_member_counts_as_silent") {
+                outboxes.send(&peer, Message::Backlog, effects);
+            }
+        }
+    }
+
     /// Adds to the woken peers those whose streams carry their messages (rule T15, relays).
     #[inline]
     pub fn wake_relays(self, effects: &mut Effects) {
@@ -180,6 +192,7 @@ impl PeersApi<'_> {
                 }
                 return rest.map(Message::Confirms);
             }
+            Message::Backlog => self.node.shared.outboxes.outbox(from).record_progress(cx.now()),
             Message::Hits { partition, positions } => {
                 if let Some(mut copy) = partitions.get(partition) {
                     copy.store.replay_hits(&positions, cx.now());

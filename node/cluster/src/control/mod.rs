@@ -293,6 +293,7 @@ impl Control {
             | Message::Usage { .. }
             | Message::Hits { .. }
             | Message::Confirms(_)
+            | Message::Backlog
             | Message::ForwardBatch(_)
             | Message::Replies(_)
             | Message::Forward(_)

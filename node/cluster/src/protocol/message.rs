@@ -7,7 +7,7 @@
 //! | purpose | messages |
 //! |---|---|
 //! | handshake | [`Hello`], `Welcome`, `Refused` |
-//! | liveness and leases | `Heartbeat`, `HeartbeatAck` |
+//! | liveness and leases | `Heartbeat`, `HeartbeatAck`, `Backlog` |
 //! | agreeing on a topology | `Prepare`, `Promise`, `Propose`, `ProposeChange`, `Accepted` |
 //! | distributing a topology | `Committed`, `Commit`, `TopologyWanted` |
 //! | requests to the coordinator | `Request` |
@@ -311,6 +311,8 @@ pub enum Message {
     Chunk(Chunk),
     Digests(Digests),
     Confirms(Confirms),
+    /// The sender's confirmations wait behind a long queue of work (rule W2, acknowledged writes).
+    Backlog,
     /// Precedes the first [`Appends`] or [`Chunk`] that names the dictionary (rule D2, dictionaries).
     Dictionary {
         rule: RuleId,
@@ -409,6 +411,7 @@ impl Message {
         match self {
             Self::Heartbeat { .. }
             | Self::HeartbeatAck { .. }
+            | Self::Backlog
             | Self::Prepare(_)
             | Self::Promise { .. }
             | Self::Propose(_)

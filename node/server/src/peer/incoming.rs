@@ -134,6 +134,10 @@ async fn receive(
     let mut lag = Lag::default();
     while let Some(frame) = next_frame(&mut frames, name, engine).await? {
         let Frame { messages, datagrams, .. } = frame;
+        let now = engine.clock().now;
+        if port.threads.has_backlog(now) {
+            lag.record_pause(now);
+        }
         let Applied { has_entries, change_bytes } =
             apply_messages(engine, name, generation, messages, &mut lag).await?;
         // The first frame contains a hello, after which this member opens a stream to the peer.

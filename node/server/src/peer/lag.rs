@@ -1,4 +1,4 @@
-//! Corrects TTLs for the time that changes wait in a throttled stream (rule W9, remaining time).
+//! Corrects TTLs for the time that changes wait for a throttle or a busy thread (rule W9, remaining time).
 //!
 //! A change carries its remaining TTL, which assumes that it arrives at once. While this member reads the stream
 //! slowly, it estimates the sender's clock from the last message that didn't wait, and deducts the difference.

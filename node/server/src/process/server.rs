@@ -4,6 +4,7 @@ use std::{any::type_name, future::pending, io, sync::Arc, time::Duration};
 
 use mizuya_cluster::{ProcessUsage, config::RepairPolicy, membership::member::MemberName};
 use mizuya_settings::{Mode, Settings, SettingsError, host_and_port};
+use mizuya_store::clock::Millis;
 use nix::time::ClockId;
 use tokio::{
     net::{TcpListener, UdpSocket},
@@ -338,10 +339,17 @@ enum OnHang {
 
 /// Sends heartbeats as long as the connection threads make progress. Never returns.
 async fn tick_control(engine: Arc<Engine>, threads: Arc<Threads>, on_hang: OnHang) {
+    let mut next_backlog_report = Millis::default();
     loop {
         until_next(TICK).await;
         if threads.longest_stall() < HANGS_AFTER {
             engine.tick_control();
+            let now = engine.clock().now;
+            if now >= next_backlog_report && threads.has_backlog(now) {
+                next_backlog_report = now + engine.settings().environments().timing().heartbeat;
+                tracing::debug!("a thread has a backlog, so replication may be late");
+                engine.call(|node, clock, _, effects| node.peers().report_backlog(clock, effects));
+            }
         } else if matches!(on_hang, OnHang::Exit) {
             // No handover is possible, but exiting closes the streams, so peers notice immediately. If this blocks on a
             // lock that the hung thread holds, the watchdog aborts the process.

@@ -64,6 +64,8 @@ fn replies_do_not_wait_for_the_slow_commands_behind_them() {
 }
 
 mod as_root {
+    use mizuya_settings::Environment;
+
     use super::*;
 
     const MILLICORES: u64 = 250;
@@ -108,5 +110,28 @@ mod as_root {
         network.until_settled(1..=3);
         assert_eq!(generations(), before);
         assert_eq!(workload::count(network.client(3), 0..KEYS), KEYS);
+    }
+
+    /// No command is slow, but a thread needs seconds for one round of its connections.
+    #[test]
+    #[ignore = "needs root"]
+    fn a_crowd_of_quick_commands_under_a_cpu_limit_costs_no_replica_its_mark() {
+        let network = Network::default();
+        let cgroup = Cgroup::with_cpu_limit(MILLICORES);
+        let _busy = cgroup.start(&network.settings(1, 3));
+        let _others = [2, 3].map(|member| Process::start(&network.settings(member, 3)));
+        network.until_settled(1..=3);
+        let crowd: Vec<_> = (0..400).map(|_| network.client(1)).collect();
+        let writers: Vec<_> = (0..30).map(|_| network.client(2)).collect();
+        let before = network.status(2).epoch;
+
+        for client in &crowd {
+            client.write(&b"PING\r\n".repeat(5000));
+        }
+        for (number, writer) in writers.iter().enumerate() {
+            writer.write(format!("SET key-{number} value\r\n").as_bytes());
+        }
+        thread::sleep(2 * Environment::Lan.timing().replica_timeout);
+        assert_eq!(network.status(2).epoch, before);
     }
 }

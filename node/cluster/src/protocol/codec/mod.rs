@@ -95,6 +95,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Dictionary { rule, content } => {
             Kind::Dictionary(wire::Dictionary { rule: rule.0, content: content.0 })
         }
+        Message::Backlog => Kind::Backlog(wire::Backlog {}),
         Message::DictionaryUnknown => Kind::DictionaryUnknown(wire::DictionaryUnknown {}),
         Message::Digests(digests) => Kind::Digests(records::digests_out(digests)),
         Message::Usage { partition, buckets } => Kind::Usage(records::usage_out(partition, buckets)),
@@ -175,6 +176,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Dictionary(wire::Dictionary { rule, content }) => {
             Message::Dictionary { rule: RuleId(rule), content: UserData(content) }
         }
+        Kind::Backlog(wire::Backlog {}) => Message::Backlog,
         Kind::DictionaryUnknown(wire::DictionaryUnknown {}) => Message::DictionaryUnknown,
         Kind::Digests(digests) => Message::Digests(records::digests_in(digests)?),
         Kind::Usage(usage) => records::usage_in(usage)?,

@@ -292,6 +292,7 @@ fn control() -> impl Strategy<Value = Message> {
         }),
         (ballot(), handed_over()).prop_map(|(ballot, handed_over)| Message::Commit { ballot, handed_over }),
         Just(Message::TopologyWanted),
+        Just(Message::Backlog),
         change().prop_map(Message::Request),
     ]
 }
