@@ -7,6 +7,4 @@ mod room;
 
 pub use adaptive_timeout::AdaptiveTimeout;
 pub use pool::{Overdraft, Pool, Reservation};
-pub use room::{
-    Allocated, Allowance, Claim, Claimed, LARGE_BLOCK, LEAST_PER_HOLDER, MOST_PER_HOLDER, Room, count_allocation,
-};
+pub use room::{Allocated, Allowance, Claim, Claimed, LARGE_BLOCK, Room, count_allocation};

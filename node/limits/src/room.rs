@@ -22,11 +22,6 @@ use crate::{Pool, Reservation};
 
 /// Bytes from which a block needs a [`Claim`].
 pub const LARGE_BLOCK: usize = 1 << 20;
-/// The most that one holder gets of a large share. It is generous, because some clients send a long pipeline before
-/// they read.
-pub const MOST_PER_HOLDER: usize = 8 << 20;
-/// What each holder keeps while its kind has used its share.
-pub const LEAST_PER_HOLDER: usize = 64 << 10;
 
 static ALLOCATED: AtomicIsize = AtomicIsize::new(0);
 /// The bytes by which [`ALLOCATED`] exceeds its minimum since the last measurement.
@@ -129,12 +124,6 @@ impl Room {
     #[inline]
     pub fn share_for_new_work(&self) -> usize {
         if self.is_full() { 0 } else { self.share() }
-    }
-
-    /// Returns the bytes of one kind at which a client or a partition has to wait.
-    #[inline]
-    pub fn per_holder(&self, is_share_used: bool) -> usize {
-        if is_share_used { LEAST_PER_HOLDER } else { MOST_PER_HOLDER.min(self.share() / 2) }
     }
 
     /// Holders keep what they already have.

@@ -20,13 +20,17 @@ use std::{
 };
 
 use mizuya_cluster::Shedding;
-use mizuya_limits::{LEAST_PER_HOLDER, Overdraft, Pool, Reservation, Room};
+use mizuya_limits::{Overdraft, Pool, Reservation, Room};
 use mizuya_store::{clock::Millis, commands::request::LONG_REQUEST, entries::MIN_SHARED_VALUE, mutant};
 
 use crate::long_reads::LongReads;
 
 /// Smaller changes are not charged, so that small connections don't contend on the account.
 const STEP: usize = 16 << 10;
+/// Limit on one client's unread replies, above which its commands are paused: normally, and while their share is full.
+/// It is generous, because some clients send a long pipeline before they read.
+pub const MAX_UNREAD: usize = 8 << 20;
+const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
 /// A request counts this much besides its own bytes, because its primary copies a shorter value into the reply.
 pub(crate) const REQUEST_CHARGE: usize = MIN_SHARED_VALUE;
 /// Limit on one client's unanswered requests: normally, so that no command follows a long one, and while their share is
@@ -126,11 +130,12 @@ impl ClientMemory {
         self.long_reads.is_stuck(now) || self.modest_reads.is_stuck(now)
     }
 
-    /// Returns the bytes of unread replies at which a connection stops executing commands, and a subscriber is closed.
+    /// Returns the bytes of unread replies at which a connection stops executing commands.
     #[inline]
     pub(crate) fn max_unread(&self) -> usize {
         // Otherwise pipelines of short reads would take each byte that the line waits for.
-        self.room.per_holder(self.replies.bytes() >= self.room.share_for_new_work() || self.long_reads.has_line())
+        let is_full = self.replies.bytes() >= self.room.share_for_new_work() || self.long_reads.has_line();
+        if is_full { MAX_UNREAD_WHEN_FULL } else { MAX_UNREAD }
     }
 
     /// Returns the bytes of unanswered requests at which a connection stops executing commands.
@@ -161,11 +166,17 @@ impl ClientMemory {
         self.room.share() / 2
     }
 
+    /// Returns the limit on one connection's queued pushes, so that a subscriber that doesn't read can't fill the
+    /// share.
+    pub(crate) fn push_limit(&self) -> usize {
+        self.max_unread().min(self.room.share() / 2)
+    }
+
     /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it. `reserved`
     /// bytes are the connection's already.
     pub(crate) fn window(&self, reserved: usize) -> usize {
         // With more, the other member would take a slow reader for one that has stalled.
-        let reserved = reserved.min(LEAST_PER_HOLDER);
+        let reserved = reserved.min(MAX_UNREAD_WHEN_FULL);
         let free = self.room.share().saturating_sub(self.reply_bytes()).min(self.room.free());
         (free / 64).max(reserved).clamp(WINDOW.0, WINDOW.1)
     }
@@ -297,16 +308,16 @@ mod tests {
         let mut one = 0;
         let mut other = 0;
         memory.replies.charge(&mut one, STEP - 1);
-        assert_eq!((one, memory.max_unread()), (0, LIMIT / 2));
+        assert_eq!((one, memory.max_unread()), (0, MAX_UNREAD));
         memory.replies.charge(&mut one, LIMIT - STEP);
         memory.replies.charge(&mut other, STEP);
-        assert_eq!((memory.max_unread(), memory.window(0)), (LEAST_PER_HOLDER, WINDOW.0));
+        assert_eq!((memory.max_unread(), memory.window(0)), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
         memory.replies.charge(&mut one, 0);
-        assert_eq!((memory.max_unread(), memory.reply_bytes()), (LIMIT / 2, STEP));
+        assert_eq!((memory.max_unread(), memory.reply_bytes()), (MAX_UNREAD, STEP));
         // Requests that fill their share do not limit replies.
         let mut requests = 0;
         memory.requests.charge(&mut requests, LIMIT);
-        assert_eq!((memory.max_sent(), memory.max_unread()), (MAX_SENT_WHEN_FULL, LIMIT / 2));
+        assert_eq!((memory.max_sent(), memory.max_unread()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
         memory.requests.charge(&mut requests, 0);
         assert_eq!(memory.max_sent(), MAX_SENT);
     }

@@ -50,10 +50,12 @@ use crate::{
     membership::member::MemberName,
     protection::Protection,
     protocol::message::Chunk,
-    replica::PartitionCopy,
+    replica::{MAX_LOG_BYTES, PartitionCopy},
     topology::{Topology, memory_map::Size},
 };
 
+/// The limit of each partition's log while the logs together exceed their share.
+const MIN_LOG_BYTES: usize = 64 << 10;
 /// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
 const MIN_GROWTH: usize = 16 << 10;
 /// A member may exceed its budget by 1/64 before it evicts protected entries, or declines chunks.
@@ -432,7 +434,8 @@ impl Partitions {
     /// Returns the current limit of one partition's log, in bytes. It is much lower while the logs together exceed
     /// their share.
     pub(crate) fn log_limit(&self) -> usize {
-        self.room.per_holder(self.log_bytes() > self.room.share())
+        let most = self.room.share();
+        if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
     }
 
     /// Whether writes to a partition must wait for its replicas (rule W12, backpressure; rule W15, pinned entries).

@@ -77,7 +77,7 @@ use self::{following::Following, locks::Locks, log::Log, observe::PartitionEvent
 use crate::{events::Events, protocol::origin::Origin};
 
 /// Maximum bytes of unconfirmed changes in a partition's log. Beyond that, writes wait.
-pub const MAX_LOG_BYTES: usize = mizuya_limits::MOST_PER_HOLDER;
+pub const MAX_LOG_BYTES: usize = 8 << 20;
 /// How long a new primary waits for the last changes of the former one (rule T2, commits).
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a request waits for a primary that is starting or unreachable, because a delay costs a client less than an

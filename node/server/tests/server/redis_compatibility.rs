@@ -8,9 +8,8 @@ use mizuya_cluster::{
     ReadSource, RoutedCommand,
     protocol::origin::{RequestId, RequestOptions},
 };
-use mizuya_limits::MOST_PER_HOLDER;
 use mizuya_node::engine::Engine;
-use mizuya_session::MAX_IN_FLIGHT;
+use mizuya_session::{MAX_IN_FLIGHT, memory::MAX_UNREAD};
 use mizuya_settings::{Eviction, Mode, Settings};
 use mizuya_store::{
     commands::{borrow_args, command_table},
@@ -365,9 +364,8 @@ fn replies_for_a_client_that_does_not_read_are_limited() {
         client.write(&request);
     }
     let mut other = node.client();
-    let list =
-        other.ask_until("CLIENT LIST", |list| figures(list, "omem").iter().any(|held| *held >= MOST_PER_HOLDER / 2));
-    assert!(figures(&list, "omem").iter().all(|held| *held <= MOST_PER_HOLDER + (2 << 20)), "{list}");
+    let list = other.ask_until("CLIENT LIST", |list| figures(list, "omem").iter().any(|held| *held >= MAX_UNREAD / 2));
+    assert!(figures(&list, "omem").iter().all(|held| *held <= MAX_UNREAD + (2 << 20)), "{list}");
     let reply = bulk(&value);
     for _ in 0..count {
         assert!(client.take(reply.len()) == reply.as_bytes());

@@ -128,7 +128,7 @@ impl Mailbox {
         if queue.is_closed {
             return;
         }
-        if queue.bytes > self.memory.max_unread() {
+        if queue.bytes > self.memory.push_limit() {
             drop(queue);
             return self.close_as_slow();
         }
