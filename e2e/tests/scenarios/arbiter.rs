@@ -5,7 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
-use mizuya_e2e::testbed::{Cache, scenario};
+use mizuya_e2e::testbed::{Cache, Wait, scenario};
 use serde_json::json;
 use std::time::Duration;
 
@@ -54,5 +54,31 @@ fn arbiter_of_a_pair_follows_its_size_and_its_rolls() {
         cache.scale(2).await?;
         require_arbiters(&cache, 1).await?;
         crate::storage::check(&cache, |_| true).await
+    });
+}
+
+#[test]
+fn arbiter_without_a_pod_leaves_a_pair_no_quorum_of_one() {
+    scenario("no-arbiter", LIMIT, async |scenario| {
+        let refuses_the_arbiter = json!({
+            "apiVersion": "v1", "kind": "LimitRange", "metadata": { "name": "large" },
+            "spec": { "limits": [{ "type": "Container", "min": { "memory": "200Mi" } }] },
+        });
+        scenario.apply(&refuses_the_arbiter.to_string()).await?;
+        let cache = scenario.cache("pair");
+        // The first arbiter is a member that is down, and the second is none.
+        for _ in 0..2 {
+            cache.apply(&json!({ "replicas": 2 })).await?;
+            let both_are_needed = async || {
+                let statuses = cache.node_statuses().await.unwrap_or_default();
+                Ok(statuses.iter().map(|it| (it.ready, it.member_quorum)).eq([(true, 2); 2]).then_some(()))
+            };
+            Wait::new("a quorum of 2", READY_LIMIT).by_polling(both_are_needed).await?;
+            crate::storage::write(&cache, 0..crate::storage::KEYS).await?;
+            cache.apply(&json!({ "replicas": 1 })).await?;
+            cache.wait_until_ready(READY_LIMIT).await?;
+            crate::storage::check(&cache, |_| true).await?;
+        }
+        Ok(())
     });
 }
