@@ -1,4 +1,4 @@
-//! What an edit of the users' permissions changes although its file or spec is refused.
+//! Revokes users even if the settings file or spec that revokes them is refused.
 //!
 //! No mistake elsewhere may keep a revoked user at work, so `off` always takes effect. Nothing else does: the rest may
 //! be meant for other users, or be the reason for the refusal.
