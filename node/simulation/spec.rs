@@ -76,6 +76,10 @@ impl ClusterSpec {
         variation: Variation::None,
     };
 
+    /// Two members of which either goes on alone.
+    pub(crate) const QUORUM_OF_ONE: Self =
+        Self { members: 2, member_quorum: MemberQuorum::Fixed(1), ..Self::THREE_NODES };
+
     fn random(rng: &mut StdRng, fault_model: FaultModel) -> Self {
         let members = match (fault_model, rng.random_range(0..20)) {
             (FaultModel::SplitBrain, _) => rng.random_range(1..=2),
@@ -102,7 +106,11 @@ impl ClusterSpec {
             factor,
             read_quorum: if fault_model == FaultModel::Linearizable { 2 } else { rng.random_range(1..=factor) },
             write_quorum,
-            member_quorum: if two_of_two { MemberQuorum::Fixed(2) } else { MemberQuorum::Auto },
+            member_quorum: match fault_model {
+                FaultModel::SplitBrain => MemberQuorum::Fixed(1),
+                _ if two_of_two => MemberQuorum::Fixed(2),
+                _ => MemberQuorum::Auto,
+            },
             gossip: rng.random_ratio(1, 4),
             max_bytes: if fault_model != FaultModel::Linearizable && rng.random_ratio(1, 10) {
                 2_000

@@ -15,7 +15,7 @@ pub const MAX_VOTERS: u32 = 5;
 /// How many voters must reach each other for any of them to serve reads and writes (`member_count_quorum`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemberQuorum {
-    /// A majority of three or more voters, otherwise 1: a majority of two voters would survive no failure.
+    /// A majority of the voters.
     #[default]
     Auto,
     /// A fixed number of voters, at least 1.
@@ -28,8 +28,7 @@ impl MemberQuorum {
     /// The number of voters that are needed, out of `voters`.
     pub fn resolve(self, voters: u32) -> u32 {
         match self {
-            Self::Auto if voters >= 3 => voters / 2 + 1,
-            Self::Auto => 1,
+            Self::Auto => voters / 2 + 1,
             Self::Fixed(n) => n.max(1),
         }
     }
@@ -139,6 +138,11 @@ impl Quorums {
         self.member_count.voters_among(self.members + u32::from(self.has_arbiter))
     }
 
+    /// The number of voters that may fail at once.
+    pub fn spare_voters(&self) -> u32 {
+        self.voters().saturating_sub(self.member_quorum())
+    }
+
     /// Whether both sides of a network split can have a quorum.
     pub fn allow_split_brain(&self) -> bool {
         2 * self.member_quorum() <= self.voters()
@@ -155,8 +159,8 @@ impl Quorums {
         }
         if self.members > 1 && quorum >= self.members + u32::from(self.has_arbiter) {
             warnings.push(format!(
-                "{} members with a member quorum of {quorum} survive no failure; set the quorum to auto, or add \
-                 members",
+                "{} members with a member quorum of {quorum} survive no failure; use the quorum auto, and three \
+                 members or an arbiter",
                 self.members
             ));
         }
@@ -190,9 +194,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn auto_is_a_majority_from_three_up_and_one_below() {
+    fn auto_is_a_majority() {
         let resolved: Vec<u32> = (1..=7).map(|n| MemberQuorum::Auto.resolve(n)).collect();
-        assert_eq!(resolved, [1, 1, 2, 3, 3, 4, 4]);
+        assert_eq!(resolved, [1, 2, 2, 3, 3, 4, 4]);
         assert_eq!(MemberQuorum::Fixed(2).resolve(5), 2);
     }
 

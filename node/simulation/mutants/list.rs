@@ -645,7 +645,9 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "joiner_waits_for_exited_stand_ins",
         "control::tests::guards::a_joining_member_gives_up_only_if_nobody_is_left_to_admit_it",
     ),
-    mutant("auto_counts_voters", "scenarios::losses::two_nodes_that_are_left_of_three_do_not_both_go_on"),
+    mutant("either_of_two_voters_is_a_quorum", "scenarios::pairs::a_split_at_any_moment_of_a_join_leaves_one_side"),
+    mutant("restarting_partner_keeps_its_vote", "scenarios::pairs::a_node_goes_on_while_its_partner_restarts"),
+    mutant("single_node_needs_its_arbiter", "scenarios::pairs::a_single_node_goes_on_without_its_arbiter"),
     mutant(
         "who_is_down_keeps_its_vote",
         "scenarios::losses::nodes_are_lost_one_after_the_other_and_then_another_one_restarts",

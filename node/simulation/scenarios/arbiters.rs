@@ -1,7 +1,7 @@
 //! Two nodes with data, and a third that only votes (rule T16, arbiters).
 
 use mizuya_cluster::membership::member::Intent;
-use mizuya_settings::Restore;
+use mizuya_settings::{Restore, quorum::MemberQuorum};
 
 use super::voters::{heal, split};
 use crate::{
@@ -35,7 +35,7 @@ fn pair_whose_arbiter_has_no_volume(seed: u64) -> Cluster {
     cluster
 }
 
-fn has_lease(cluster: &Cluster, host: usize) -> bool {
+pub(super) fn has_lease(cluster: &Cluster, host: usize) -> bool {
     cluster.nodes.node(host).is_some_and(|node| node.has_lease(cluster.clock(host).now))
 }
 
@@ -122,7 +122,7 @@ fn an_arbiter_without_a_volume_waits_for_the_volume_that_has_the_last_writes() {
 fn no_history_with_an_arbiter_violates_an_invariant() {
     play_suite(200, |seed| {
         let spec = spec_of(seed);
-        if spec.members >= 3 && (spec.factor as usize) < spec.members {
+        if spec.member_quorum == MemberQuorum::Auto && (spec.factor as usize) < spec.members {
             check_with(seed, |cluster| {
                 cluster.arbiter = Some(seed as usize / 2 % spec.members);
                 if seed % 2 == 0 {

@@ -196,7 +196,7 @@ fn primary_crashes_and_returns(cluster: &mut Cluster, primary: usize, replica: u
 /// copy is still incomplete.
 #[test]
 fn a_late_confirmation_of_a_removed_copy_does_not_count_for_the_new_one() {
-    let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 70);
+    let mut cluster = Cluster::healthy(ClusterSpec::QUORUM_OF_ONE, 70);
     cluster.start_clients();
     cluster.run_for(1000);
     cluster.clients.stop();

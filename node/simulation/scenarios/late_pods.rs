@@ -13,6 +13,7 @@ use mizuya_cluster::{
     protocol::message::TopologyChange,
     topology::{LiveSettings, Purpose},
 };
+use mizuya_settings::quorum::MemberQuorum;
 use mizuya_store::{partition::Partition, resp::Reply};
 
 use self::cache::{Cache, Layout, PAGE, REPAIR_AFTER, RESTORE_TIMEOUT, SESSION};
@@ -634,7 +635,8 @@ fn keeps_unassigned_entries(node: &Node) -> bool {
 #[test]
 fn one_of_two_nodes_that_was_paused_undoes_no_write_of_the_other() {
     for seed in 0..40 {
-        let mut cache = Cache::new(Layout { members: 2, pages: 10, ..Layout::HALF_FULL }, seed);
+        let layout = Layout { members: 2, member_quorum: MemberQuorum::Fixed(1), pages: 10, ..Layout::HALF_FULL };
+        let mut cache = Cache::new(layout, seed);
         cache.cluster.pause(0, 8000);
         cache.cluster.cut_off(0, &[1]);
         cache.cluster.wait_until("the paused node is down", |cluster| {

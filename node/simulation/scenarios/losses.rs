@@ -313,12 +313,11 @@ fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
     }
 }
 
-/// Node 1 restarts, can't reach node 0, and starts a cluster of its own: with two nodes the quorum is one. Node 0
-/// serves all the time.
+/// Node 1 restarts, can't reach node 0, and starts a cluster of its own. Node 0 serves all the time.
 #[test]
 fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     for seed in 0..8 {
-        let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
+        let spec = ClusterSpec::QUORUM_OF_ONE;
         let has_volumes = seed % 2 == 0;
         let mut cluster = if has_volumes {
             Cluster::with_volumes(FaultModel::Unlimited, spec, seed, Restore::Strict)
@@ -349,17 +348,19 @@ fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     }
 }
 
-/// Both nodes of a split two-node cluster continue. A third node joins one side, restarts, reaches only the other side,
-/// and joins it too. Neither side may raise the quorum without the other (rule T3, quorum changes).
+/// Both nodes of a split two-node cluster continue. A third node joins one side, which then has two of three voters.
+/// Neither side may raise the quorum without the other (rule T3, quorum changes).
 #[test]
 fn the_quorum_is_not_raised_without_a_voter_that_may_run() {
     for seed in 0..8 {
-        let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 980 + seed);
+        let mut cluster = Cluster::healthy(ClusterSpec::QUORUM_OF_ONE, 980 + seed);
         cluster.cut_off(0, &[1]);
         cluster.run_for(4000);
         cluster.cut_off(2, &[0]);
         cluster.faults.expect(2);
         cluster.start(2);
+        cluster.run_for(3000);
+        (0..2).for_each(|host| cluster.ask_for_a_majority(host));
         cluster.run_for(3000);
         let quorum = |c: &Cluster, host: usize| {
             c.nodes.node(host).and_then(|node| node.routing().topology.clone()).map_or(0, |topology| topology.quorum)
@@ -367,6 +368,7 @@ fn the_quorum_is_not_raised_without_a_voter_that_may_run() {
         assert_eq!([quorum(&cluster, 0), quorum(&cluster, 1), quorum(&cluster, 2)], [1, 1, 1], "{}", cluster.trace());
         cluster.reconnect(0, &[1, 2]);
         cluster.wait_until_healthy();
-        assert_eq!(quorum(&cluster, 0), 2, "{}", cluster.trace());
+        cluster.ask_for_a_majority(0);
+        cluster.wait_until("the quorum is a majority", |c| quorum(c, 0) == 2);
     }
 }

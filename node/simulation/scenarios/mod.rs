@@ -18,6 +18,7 @@ mod long_values;
 mod losses;
 mod not_executed;
 mod overload;
+mod pairs;
 mod pauses;
 mod pinned;
 mod planned_changes;

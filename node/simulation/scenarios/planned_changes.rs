@@ -146,10 +146,10 @@ fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_t
     cluster.check_without_errors();
 }
 
-/// Rule V3, a start without all. With two nodes the member quorum is 1, so either may start a cluster alone.
+/// Rule V3, a start without all. With a member quorum of 1, either node may start a cluster alone.
 #[test]
 fn a_node_that_its_peer_refuses_starts_no_second_cluster() {
-    let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 42);
+    let mut cluster = Cluster::healthy(ClusterSpec::QUORUM_OF_ONE, 42);
     cluster.faults.no_automatic_restarts = true;
     cluster.ask(0, "SET key value");
     let compatible = cluster.protocols;

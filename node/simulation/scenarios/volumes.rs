@@ -643,8 +643,8 @@ fn a_final_snapshot_is_not_restored_if_the_others_went_on_with_full_volumes() {
 fn a_third_node_joins_although_its_volume_has_the_other_side_of_a_split() {
     // Seed 3 reaches a known limit (docs/internals/rules/correctness.md).
     for seed in [1, 2, 4] {
-        let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
-        let mut cluster = Cluster::with_volumes(FaultModel::SplitBrain, spec, seed, Restore::Strict);
+        let mut cluster =
+            Cluster::with_volumes(FaultModel::SplitBrain, ClusterSpec::QUORUM_OF_ONE, seed, Restore::Strict);
         cluster.pause(1, 20_000);
         cluster.run_for(3000);
         // Each drain and each cancellation is another topology.

@@ -147,9 +147,10 @@ fn former_voters_give_no_lease() {
 #[test]
 fn the_quorum_rises_although_a_rejoining_voter_misses_the_first_proposal() {
     for seed in 91..95 {
-        let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, seed);
+        let mut cluster = Cluster::healthy(ClusterSpec::QUORUM_OF_ONE, seed);
         cluster.pause(1, 6000);
         cluster.run_for(3000);
+        cluster.ask_for_a_majority(0);
         cluster.start(2);
         cluster.run_for(2900);
         cluster.world.network.extra_delay[0][1] = 60;
@@ -163,7 +164,7 @@ fn the_quorum_rises_although_a_rejoining_voter_misses_the_first_proposal() {
 /// No new node comes that could show the member that it waits in vain (rule U2, rejoining).
 #[test]
 fn a_member_restarts_when_the_only_other_one_declares_it_down_and_is_removed() {
-    let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 95);
+    let mut cluster = Cluster::healthy(ClusterSpec::QUORUM_OF_ONE, 95);
     cluster.faults.no_automatic_restarts = true;
     cluster.run_for(1000);
     cluster.world.network.extra_delay[1][0] = 200;

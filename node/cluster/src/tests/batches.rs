@@ -68,7 +68,7 @@ fn commands_that_are_read_together_take_one_message_to_each_primary() {
 fn a_long_command_goes_alone_and_keeps_its_place() {
     let long = format!("SET key {}", "x".repeat(MAX_ITEM_BYTES));
     let submit = |effects: &mut Effects| {
-        let net = Net::new(2, MemberQuorum::Auto);
+        let net = Net::new(2, MemberQuorum::Fixed(1));
         let partition = net.held_by(1, 0);
         let commands = ["SET key a", "STRLEN key", &long, "STRLEN key"].map(|text| (partition, text));
         net.submit_together(&commands, effects);

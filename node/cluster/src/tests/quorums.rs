@@ -263,7 +263,7 @@ fn a_missing_quorum_is_reported_once_commands_fail() {
 
 /// Two members, of which the second has declared the first down. The first has stood still meanwhile.
 fn after_a_pause_of_the_first() -> Net {
-    let mut net = Net::new(2, MemberQuorum::Auto);
+    let mut net = Net::new(2, MemberQuorum::Fixed(1));
     net.cut(0, 1);
     while net.topology(1).live().count() == 2 {
         net.clock.now = net.clock.now + Duration::from_millis(20);

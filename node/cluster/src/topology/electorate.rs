@@ -29,15 +29,23 @@ impl Topology {
             .all(|member| member.has_vote || matches!(member.state, MemberState::Joining | MemberState::Down))
     }
 
-    /// Returns the cluster size that `auto` and majorities are based on: all members, running or not, except joining
-    /// ones (rule T6, generations; rule V1, lost voters).
+    /// Returns the size of the cluster: all members, running or not, except joining ones (rule T6, generations).
     pub(crate) fn size(&self) -> usize {
         self.members.iter().filter(|member| member.state != MemberState::Joining).count()
     }
 
+    /// Whether the cluster has two members, which both are needed while both vote (rule T17, pairs).
+    fn is_pair(&self) -> bool {
+        self.live.member_quorum == MemberQuorum::Auto && self.size() == 2
+    }
+
     /// Returns the number of voter seats. Four voters need a quorum of three, so they would not survive the loss of a
-    /// zone with two of them (rule U6, four members).
+    /// zone with two of them (rule U6, four members). A single node needs no arbiter (rule T17, pairs).
     fn seats(&self, max_voters: MaxVoters) -> MaxVoters {
+        let is_arbiter = |member: &Member| member.is_arbiter && member.state != MemberState::Joining;
+        if self.is_pair() && self.members.iter().any(is_arbiter) && !mutant!("single_node_needs_its_arbiter") {
+            return MaxVoters(1);
+        }
         let seats = self.live.member_quorum.voters_among(self.size() as u32) as usize;
         if seats < self.size().min(MAX_VOTERS as usize) && !mutant!("all_of_four_members_vote") {
             MaxVoters(seats.min(max_voters.0))
@@ -86,6 +94,20 @@ impl Topology {
         let max_voters = self.seats(max_voters);
         let elected = electorate(&self.members, max_voters);
         self.members.iter().any(|member| !member.has_vote && elected.contains(&member.id))
+    }
+
+    /// Whether a single voter is about to get a second one. That member needs no lease until then, so it must not
+    /// become a primary (rule T17, pairs).
+    pub(crate) fn awaits_second_voter(&self, max_voters: MaxVoters) -> bool {
+        self.voters().count() == 1 && self.has_candidate(max_voters)
+    }
+
+    /// Ends the vote of the member of a pair that has left for a restart, so that the other goes on (rule T17, pairs).
+    pub(crate) fn excuse_partner(&mut self) {
+        if self.is_pair() && self.voters().filter(|member| member.state.is_live()).count() == 1 {
+            let away = self.members.iter_mut().filter(|member| member.state == MemberState::Away);
+            away.for_each(|member| member.has_vote &= mutant!("restarting_partner_keeps_its_vote"));
+        }
     }
 
     /// Chooses the voters of a new cluster.
@@ -274,7 +296,7 @@ mod tests {
     #[test]
     fn who_is_down_has_no_vote_until_it_is_back() {
         for (members, expected) in
-            [(2, [(1, 2), (1, 2)]), (3, [(2, 2), (2, 2)]), (4, [(2, 3), (2, 2)]), (5, [(3, 4), (2, 3)])]
+            [(2, [(2, 2), (2, 2)]), (3, [(2, 2), (2, 2)]), (4, [(2, 3), (2, 2)]), (5, [(3, 4), (2, 3)])]
         {
             let mut topology = cluster(members, 1);
             topology.elect(MaxVoters::default());

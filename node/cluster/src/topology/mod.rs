@@ -418,16 +418,13 @@ impl Topology {
         self.named(name).is_some_and(|member| member.has_vote)
     }
 
-    /// Returns the value that `quorum` should have with the current voters. `auto` is based on all members, running or
-    /// not (rule V1, lost voters), and is 1 for two members. In a cluster with non-voters, at most a majority of the
-    /// voters is needed: see [`Topology::members_needed`].
+    /// Returns the value that `quorum` should have with the current voters. In a cluster with non-voters, at most a
+    /// majority of the voters is needed: see [`Topology::members_needed`].
     pub fn wanted_quorum(&self, max_voters: MaxVoters) -> u32 {
         // During a vote transfer there is one extra voter, and a majority quorum must remain a majority.
         let majority = self.voters().count() as u32 / 2 + 1;
-        let is_pair = self.size() <= 2;
-        let is_pair = mutant!("auto_counts_voters", is_pair, self.voters().count() <= 2);
         match self.live.member_quorum {
-            MemberQuorum::Auto if is_pair => 1,
+            MemberQuorum::Auto if mutant!("either_of_two_voters_is_a_quorum") && self.voters().count() == 2 => 1,
             MemberQuorum::Fixed(members) if !self.some_vote_for_all(max_voters) => members.max(1),
             MemberQuorum::Fixed(members) if members as usize <= max_voters.0 / 2 => members,
             _ => majority,

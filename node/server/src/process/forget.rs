@@ -76,8 +76,8 @@ fn judge(status: &StatusReply, name: &str, quorum: MemberQuorum) -> Removal {
     let leaves_pair = quorum == MemberQuorum::Auto && status.members.len() + status.arbiters.len() == 3;
     match member.state() {
         MemberState::Down | MemberState::Away if leaves_pair => Removal::Refuse(format!(
-            "without {name}, the other two would both accept writes in a network split: start its replacement first. \
-             To accept that risk, repeat this command with member_count_quorum: 1 in the settings"
+            "without {name}, the other two could not tell a failure from a network split: start its replacement \
+             first, or repeat this command with member_count_quorum: 1 or 2 in the settings"
         )),
         MemberState::Down | MemberState::Away => Removal::Forget,
         _ if !member.reachable => Removal::Wait,

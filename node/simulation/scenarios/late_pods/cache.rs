@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_cluster::{LeaveLimits, config::RepairPolicy, membership::member::Intent};
-use mizuya_settings::{KeyRule, MapSettings, Restore, RuleEviction};
+use mizuya_settings::{KeyRule, MapSettings, Restore, RuleEviction, quorum::MemberQuorum};
 use mizuya_store::{
     partition::{Partition, partition_of},
     resp::Reply,
@@ -41,6 +41,7 @@ pub(super) struct Layout {
     pub(super) partitions: u16,
     pub(super) factor: u32,
     pub(super) write_quorum: u32,
+    pub(super) member_quorum: MemberQuorum,
     pub(super) has_volumes: bool,
     pub(super) zones: &'static [&'static str],
     /// Percent of the memory that is written as protected entries, and then as ordinary ones.
@@ -54,6 +55,7 @@ impl Layout {
         partitions: 32,
         factor: 2,
         write_quorum: 1,
+        member_quorum: MemberQuorum::Auto,
         has_volumes: false,
         zones: &[""],
         sessions: 0,
@@ -85,11 +87,12 @@ pub(super) struct Cache {
 
 impl Cache {
     pub(super) fn new(layout: Layout, seed: u64) -> Self {
-        let Layout { members, factor, write_quorum, .. } = layout;
+        let Layout { members, factor, write_quorum, member_quorum, .. } = layout;
         let spec = ClusterSpec {
             members,
             factor,
             write_quorum,
+            member_quorum,
             partitions: layout.partitions,
             max_bytes: MAX_BYTES,
             gossip: true,

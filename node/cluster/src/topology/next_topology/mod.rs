@@ -180,6 +180,7 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
     next.readmit(voters_may_change);
     if voters_may_change {
         next.change_voters();
+        next.go_on_alone(base);
     }
     if input.quorum_lost {
         next.topology.move_all_votes(input.max_voters);
@@ -196,6 +197,8 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
     if settled {
         next.move_vote(base);
         next.change_settings();
+    }
+    if settled && !next.topology.awaits_second_voter(input.max_voters) {
         next.move_towards_target(base);
     }
     if voters_may_change {
@@ -372,6 +375,21 @@ impl Next<'_> {
         }
     }
 
+    /// Lets the member of a pair go on whose partner has left in order. This is the last topology that both accept
+    /// (rule T17, pairs).
+    fn go_on_alone(&mut self, base: &Topology) {
+        if self.has_voters_of(base) {
+            self.topology.excuse_partner();
+        }
+        if self.topology.voters().count() == 1 {
+            self.update_quorum(base, self.input.max_voters);
+        }
+    }
+
+    fn has_voters_of(&self, base: &Topology) -> bool {
+        self.topology.voters().map(|member| member.id).eq(base.voters().map(|member| member.id))
+    }
+
     /// Updates the quorum. With a quorum of 1 each voter may have decided alone, so it is only raised while all voters
     /// run, and all must accept that (rule T3, quorum changes).
     fn update_quorum(&mut self, base: &Topology, max_voters: MaxVoters) {
@@ -394,8 +412,7 @@ impl Next<'_> {
 
     /// Moves one vote, but only if the voters are otherwise unchanged: consecutive quorums must overlap.
     fn move_vote(&mut self, base: &Topology) {
-        let same_voters = self.topology.voters().map(|member| member.id).eq(base.voters().map(|member| member.id));
-        if self.input.votes_may_move && same_voters {
+        if self.input.votes_may_move && self.has_voters_of(base) {
             self.topology.move_vote(self.input.max_voters);
         }
     }

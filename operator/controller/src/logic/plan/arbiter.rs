@@ -51,30 +51,24 @@ fn nodes_know_arbiters(observed: &Observed) -> bool {
     }
 }
 
-/// Whether two nodes are the only members of a cache that should have more. With `auto`, each could go on alone.
+/// Whether two nodes are the only members of a cache that should have more. A crash of either stops the other.
 pub fn lacks_third_voter(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
-    let Some(reply) = observed.nodes.newest_reply() else { return false };
-    let members = || reply.members.iter().chain(&reply.arbiters).filter(|member| has_joined(member));
-    // A node that already goes on alone is not stopped.
-    let can_need_both = reply.member_quorum >= 2 || members().all(|member| member.has_vote && member.reachable);
     kubernetes.cluster.spec.pair_needs_arbiter()
         && kubernetes.desired_replicas() >= 2
         && nodes_know_arbiters(observed)
-        && members().map(|member| observed.nodes.ordinal(member).is_some()).eq([true; 2])
-        && can_need_both
+        && is_pair(observed) == Some(true)
+        && !observed.nodes.arbiter().is_some_and(has_joined)
 }
 
-/// Returns the member quorum that the nodes should use. A missing third voter counts as one that is down.
-pub(super) fn member_quorum(observed: &Observed) -> MemberQuorum {
-    let of_spec = observed.kubernetes.cluster.spec.effective_replication().member_count_quorum;
-    if lacks_third_voter(observed) { MemberQuorum::Fixed(2) } else { of_spec }
-}
-
-/// Returns the quorums of the cache with `replicas` nodes.
+/// Returns the quorums of the cache with `replicas` nodes. Either of two nodes that know no arbiters goes on alone.
 pub fn quorums(observed: &Observed, replicas: u32) -> Quorums {
-    let has_arbiter = replicas == 2 && is_needed(observed);
-    Quorums { has_arbiter, ..observed.kubernetes.cluster.spec.quorums(replicas) }
+    let of_spec = observed.kubernetes.cluster.spec.quorums(replicas);
+    match (of_spec.has_arbiter, is_needed(observed)) {
+        (false, _) | (true, true) => of_spec,
+        _ if nodes_know_arbiters(observed) => Quorums { has_arbiter: false, ..of_spec },
+        _ => Quorums { has_arbiter: false, member_count: MemberQuorum::Fixed(1), ..of_spec },
+    }
 }
 
 /// Whether the running cluster has no arbiter, and Kubernetes has no place for its pod.

@@ -15,8 +15,8 @@ use super::{
 use crate::logic::observed::{Observed, nodes::is_stopped};
 
 /// Whether the arbiter must not ask for a pod now, because a node needs its place.
-pub fn leaves_room(observed: &Observed, operation: &Operation) -> bool {
-    would_displace_a_node(observed, operation) || keeps_the_third_node_out(observed)
+pub fn leaves_room(observed: &Observed) -> bool {
+    would_displace_a_node(observed) || keeps_the_third_node_out(observed)
 }
 
 /// The arbiter stays until a third node has joined, but a quota may have room for only one of them. If that node
@@ -28,12 +28,11 @@ fn keeps_the_third_node_out(observed: &Observed) -> bool {
         && can_be_spared(observed)
 }
 
-fn would_displace_a_node(observed: &Observed, operation: &Operation) -> bool {
+fn would_displace_a_node(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
     let needs_place =
         |ordinal: u32| kubernetes.pods.get(&ordinal).is_none_or(|pod| pod.terminating || pod.is_unschedulable());
-    let restarts = matches!(operation, Operation::Restart { .. });
-    is_kept_out(observed) && (restarts || (0..kubernetes.current_replicas()).any(needs_place))
+    is_kept_out(observed) && (0..kubernetes.current_replicas()).any(needs_place)
 }
 
 /// Whether a write must wait, because it would stop an arbiter whose vote is needed, also for a new quorum.

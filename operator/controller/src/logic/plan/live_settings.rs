@@ -4,7 +4,6 @@
 use mizuya_wire::{Reason, admin::LiveSettings};
 
 use super::{
-    arbiter,
     capacity::{self, ClusterSize},
     progress::ClusterProgress,
 };
@@ -22,7 +21,7 @@ pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
         factor,
         read_quorum: factor.min(replication.read_quorum as u32),
         write_quorum: factor.min(replication.write_quorum as u32),
-        member_count_quorum: arbiter::member_quorum(observed).to_wire(),
+        member_count_quorum: replication.member_count_quorum.to_wire(),
         reads_from_nearest: replication.read_from == ReadFrom::Nearest,
     };
     let generation = (cluster.metadata.generation.unwrap_or_default() as u64).max(current.generation.saturating_add(1));

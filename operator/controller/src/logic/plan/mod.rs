@@ -399,10 +399,9 @@ impl Plan {
             surged_from: surge::surged_from(observed, self.replicas),
             is_lowered_for_room: kubernetes.is_lowered_for_room() && size_limit.is_some(),
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
-            former_size: observed.size_before_scale_up(replicas),
+            former_size: arbiter::lacks_third_voter(observed).then_some(2).or(observed.size_before_scale_up(replicas)),
             has_arbiter: arbiter::is_needed(observed),
-            runs_arbiter: (replicas > 0 || !kubernetes.pods.is_empty())
-                && !arbiter_changes::leaves_room(observed, operation),
+            runs_arbiter: (replicas > 0 || !kubernetes.pods.is_empty()) && !arbiter_changes::leaves_room(observed),
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),
             budget: disruption_budget::budget(observed, operation, replicas),

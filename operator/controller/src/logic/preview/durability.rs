@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Affinity, PodSpec};
 use mizuya_settings::{
     Eviction, Isolation, Mode, Restore, Settings,
-    quorum::{Consistency, Quorums},
+    quorum::{Consistency, MemberQuorum, Quorums},
 };
 
 use super::risks::{Diff, Risks, time_limit};
@@ -69,7 +69,10 @@ pub(super) fn of_quorums(risks: &mut Risks, id: &Identity, settings: Diff<&Setti
         && quorums.falls(|it| it.factor.saturating_sub(it.read.max(it.write)));
     risks.weakens(is_less_available, "commands fail after fewer lost copies, because of the higher quorum");
     let needs_more = quorums.changes(|it| it.member_count)
-        && quorums.rises(|it| it.member_count.resolve(it.member_count.voters_among(members.new)));
+        && quorums.falls(|it| {
+            let has_arbiter = members.new == 2 && it.member_count == MemberQuorum::Auto;
+            Quorums { members: members.new, has_arbiter, ..it }.spare_voters()
+        });
     risks.weakens(needs_more, "the cache stops serving after fewer lost nodes, because of the higher member quorum");
     let consistency = Diff {
         old: Consistency::of(old, settings.old.near_cache_ttl),

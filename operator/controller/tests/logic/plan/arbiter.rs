@@ -66,7 +66,16 @@ fn a_pair_needs_both_nodes_and_stops_none_until_its_arbiter_has_joined() {
     world.kubernetes.has_no_room_for_arbiter = false;
     world.run_until_rest(300);
     world.assert_healthy();
-    assert_eq!(world.nodes.settings.unwrap().member_count_quorum, MemberQuorum::Auto.to_wire());
+}
+
+#[test]
+fn no_node_starts_a_cluster_with_an_arbiter_that_has_never_joined() {
+    let mut world = pair_without_room_for_its_arbiter();
+    let needs_both = |world: &World| world.kubernetes.children[&Child::Settings].to_string().contains("former_size: 2");
+    assert!(needs_both(&world));
+    world.kubernetes.has_no_room_for_arbiter = false;
+    world.run_until_rest(300);
+    assert!(!needs_both(&world));
 }
 
 #[test]
@@ -75,15 +84,17 @@ fn a_pair_without_its_arbiter_shrinks_to_one_node() {
     world.edit(|spec| spec.replicas = 1);
     world.run_until_rest(120);
     world.assert_healthy();
-    assert_eq!(world.nodes.settings.unwrap().member_count_quorum, MemberQuorum::Auto.to_wire());
 }
 
 #[test]
 fn an_arbiter_without_room_does_not_wait_for_the_place_of_a_node_that_restarts() {
     let mut world = pair_without_room_for_its_arbiter();
     world.kubernetes.pods.remove(&1);
+    let arbiters = |world: &World| world.kubernetes.children[&Child::Arbiter]["spec"]["replicas"].clone();
     world.reconcile(usize::MAX);
-    assert_eq!(world.kubernetes.children[&Child::Arbiter]["spec"]["replicas"], 0, "{:?}", world.story);
+    assert_eq!(arbiters(&world), 0, "{:?}", world.story);
+    world.run(40);
+    assert!(world.kubernetes.pods.len() == 2 && arbiters(&world) == 1, "{:?}", world.story);
 }
 
 fn grow_beyond_a_quota(world: &mut World) {

@@ -53,7 +53,7 @@ fn the_last_pod_on_a_lost_machine_is_removed_at_once() {
     world.run_until_rest(60);
     let steps: Vec<&String> = world.story.iter().filter(|step| !step.starts_with("apply")).collect();
     // The pair needs both nodes until its arbiter has joined.
-    assert_eq!(steps, ["lower to 2", "forget 2", "budget 0", "settings factor 2", "budget 1", "settings factor 2"]);
+    assert_eq!(steps, ["lower to 2", "forget 2", "budget 0", "budget 1"]);
     assert!(world.nodes.all_active(2) && world.nodes.lost.is_empty());
     // The pod's object stays until its Kubernetes node is declared lost, but nothing waits for that.
     assert!(world.kubernetes.pods.contains_key(&2));

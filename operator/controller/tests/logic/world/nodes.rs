@@ -400,9 +400,11 @@ impl Nodes {
         let arbiters = u32::from(self.arbiter.is_some());
         let voters = self.members.values().filter(|member| member.state != MemberState::Down).count() as u32 + arbiters;
         let fixed = self.settings.map_or(0, |settings| settings.member_count_quorum);
+        let votes = |member: &Member| !matches!(member.state, MemberState::Away | MemberState::Down);
         match self.members.len() as u32 + arbiters {
             _ if fixed == 1 => 1,
             2 if fixed == 2 => 2,
+            2 if arbiters == 0 && !self.are_old && self.members.values().all(votes) => 2,
             ..=2 => 1,
             4 if arbiters == 1 => 2,
             _ => voters.max(2) / 2 + 1,
