@@ -16,7 +16,7 @@ use crate::{
     histories::{check_with, play_suite},
     invariants::copies_are_equal,
     spec::{ClusterSpec, FaultModel},
-    world::{Disk, Trace},
+    world::{Cut, Disk, Trace},
 };
 
 impl Cluster {
@@ -663,6 +663,35 @@ fn a_third_node_joins_although_its_volume_has_the_other_side_of_a_split() {
         cluster.run_for(3000);
         cluster.start(0);
         cluster.wait_until_healthy();
+    }
+}
+
+/// The exit of node 0 closes the cluster, which then still lists the copies that node 1 has begun. Node 1 doesn't learn
+/// whether that was committed, so it repeats that topology when node 0 returns.
+#[test]
+fn the_last_holder_keeps_its_snapshot_beside_a_copy_that_was_never_finished() {
+    for seed in 0..4 {
+        let spec = ClusterSpec { factor: 3, ..ClusterSpec::THREE_NODES };
+        let mut cluster = Cluster::with_volumes(FaultModel::Unlimited, spec, seed, Restore::Strict);
+        cluster.write_keys(0..100, "1");
+        cluster.shut_down_gracefully(1);
+        cluster.shut_down_gracefully(2);
+        cluster.world.disks.hosts[1] = Disk::default();
+        cluster.world.network.extra_delay[0][1] = 100;
+        cluster.start(1);
+        cluster.wait_until("node 1 builds copies", |c| {
+            c.nodes.topology().is_some_and(|topology| !topology.closed && topology.partitions[0].copies.len() == 2)
+        });
+        cluster.finish_leave(0);
+        cluster.wait_until("the exit is proposed", |c| c.trace().contains("node-0 Away"));
+        cluster.world.network.block(1, 0, Cut::Everything);
+        cluster.run_for(300);
+        cluster.shut_down(0);
+        cluster.wait_until("the process has ended", |c| c.nodes.node(0).is_none());
+        cluster.unblock(1, 0, Cut::Everything);
+        cluster.start(2);
+        cluster.start_all(0..1);
+        assert_eq!(cluster.keys(), 100, "{}", cluster.trace());
     }
 }
 

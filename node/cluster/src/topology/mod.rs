@@ -321,9 +321,11 @@ impl Topology {
         self.members.iter().find(|member| member.id == id || member.past.ids.contains(&id))
     }
 
-    /// Whether a running member has a copy of the partition.
+    /// Whether a running member has a complete copy of the partition. A closed cluster also lists unfinished copies
+    /// whose source has left.
     pub fn is_held(&self, assignment: &Assignment) -> bool {
-        assignment.copies.iter().any(|copy| self.is_live(copy.member))
+        let is_complete = |copy: &Copy| copy.has_all() || mutant!("unfinished_copy_replaces_the_last_snapshot");
+        assignment.copies.iter().any(|copy| self.is_live(copy.member) && is_complete(copy))
     }
 
     /// Returns the members that have, or last had, a copy of the partition.

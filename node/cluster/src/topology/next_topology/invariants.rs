@@ -65,8 +65,8 @@ impl Next<'_> {
         let is_new_epoch = after.epoch.0 == *counter;
         let is_kept = (after.primary(), after.epoch) == (before.primary(), before.epoch);
         debug_assert!(is_kept || is_new_epoch, "rule W1: the epoch is not {counter}: {step}");
-        let all_run = after.copies.iter().all(|copy| topology.is_live(copy.member));
-        debug_assert!(all_run || topology.closed || !topology.is_held(after), "rule W2: a copy is down: {step}");
+        let running = after.copies.iter().filter(|copy| topology.is_live(copy.member)).count();
+        debug_assert!([0, after.copies.len()].contains(&running) || topology.closed, "rule W2: a copy is down: {step}");
         let has_eligible = after.copies.iter().any(|copy| copy.sync_state == SyncState::Eligible);
         let acknowledges = topology.running(after).count() >= topology.live.write_quorum as usize;
         debug_assert!(!(has_eligible && acknowledges), "rule W2: an eligible copy will miss writes: {step}");
