@@ -646,7 +646,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "control::tests::guards::a_joining_member_gives_up_only_if_nobody_is_left_to_admit_it",
     ),
     mutant("either_of_two_voters_is_a_quorum", "scenarios::pairs::a_split_at_any_moment_of_a_join_leaves_one_side"),
-    mutant("restarting_partner_keeps_its_vote", "scenarios::pairs::a_node_goes_on_while_its_partner_restarts"),
+    mutant("missing_partner_keeps_its_vote", "scenarios::pairs::a_node_goes_on_while_its_partner_restarts"),
     mutant(
         "unfinished_copy_replaces_the_last_snapshot",
         "scenarios::volumes::the_last_holder_keeps_its_snapshot_beside_a_copy_that_was_never_finished",

@@ -10,6 +10,7 @@ use mizuya_settings::Restore;
 use super::arbiters::has_lease;
 use crate::{
     cluster::Cluster,
+    nodes::name_of,
     spec::{ClusterSpec, FaultModel},
 };
 
@@ -133,13 +134,40 @@ fn a_single_node_goes_on_without_its_arbiter() {
 }
 
 #[test]
-fn a_single_node_starts_without_a_second_that_has_never_joined() {
-    let mut cluster = filled(SINGLE, 6, true, None);
+fn a_node_goes_on_once_the_exit_of_its_partner_is_certain() {
+    for (seed, has_volumes, crashed) in [(6, false, 0), (7, false, 1), (8, true, 0), (9, true, 1)] {
+        let mut cluster = filled(PAIR, seed, has_volumes, None);
+        let (other, generation) = (1 - crashed, cluster.nodes.generation_of(crashed).unwrap());
+        cluster.crash(crashed);
+        cluster.run_for(5000);
+        cluster.nodes.node(other).unwrap().admin().process_ended(&name_of(crashed), generation, cluster.clock(other));
+        cluster.wait_until_it_answers();
+        assert_eq!(cluster.keys(), KEYS, "{}", cluster.trace());
+        cluster.start_all(crashed..crashed + 1);
+    }
+}
+
+/// The settings still say that node 0 was alone, because the operator is down.
+#[test]
+fn the_first_node_starts_no_cluster_beside_the_second_that_went_on() {
+    let mut cluster = filled(SINGLE, 10, false, None);
     cluster.former_size = 1;
     cluster.faults.expect(1);
+    cluster.start_all(1..2);
     cluster.shut_down_gracefully(0);
     cluster.start(0);
+    assert_eq!(cluster.sides_after_a_split(), 1, "{}", cluster.trace());
+    cluster.rejoin();
+}
+
+#[test]
+fn a_node_starts_alone_once_the_peer_that_it_waits_for_is_removed_from_its_settings() {
+    let mut cluster = filled(SINGLE, 11, false, None);
+    cluster.faults.expect(1);
+    cluster.crash(0);
+    cluster.start(0);
     cluster.run_for(45_000);
-    assert!(!cluster.ask(0, "SET other value").is_error(), "{}", cluster.trace());
-    assert_eq!(cluster.keys(), KEYS + 1, "{}", cluster.trace());
+    assert!(!has_lease(&cluster, 0), "{}", cluster.trace());
+    cluster.nodes.node(0).unwrap().peers().remove_peers([name_of(1)], cluster.clock(0));
+    cluster.wait_until_it_answers();
 }

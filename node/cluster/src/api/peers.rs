@@ -109,12 +109,12 @@ impl PeersApi<'_> {
         self.node.control.lock().handshakes.is_removed(name)
     }
 
-    /// Removes peers that are no longer configured, unless they are members.
+    /// Removes peers that are no longer configured, unless they are members. A new cluster doesn't wait for them.
     pub fn remove_peers(self, names: impl IntoIterator<Item = MemberName>, clock: Clock) {
         let routing = self.node.shared.view.routing();
-        let Some(topology) = &routing.topology else { return };
+        let is_member = |name: &MemberName| routing.topology.as_ref().is_some_and(|it| it.named(name).is_some());
         let mut control = self.node.control.lock();
-        for name in names.into_iter().filter(|name| topology.named(name).is_none()) {
+        for name in names.into_iter().filter(|name| !is_member(name)) {
             control.handshakes.remove_peer(name, clock.now);
         }
     }

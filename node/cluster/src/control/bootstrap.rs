@@ -165,8 +165,7 @@ impl Bootstrap<'_> {
 
     /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the
     /// configured names, and not only the nodes that a scale-up has added. With a quorum of 1, any node may start,
-    /// except during a scale-up, or beside a peer that refuses it: that peer would serve a second cluster. A single node
-    /// needs no second one that has never joined.
+    /// except during a scale-up, or beside a peer that refuses it: that peer would serve a second cluster.
     pub(crate) fn suffice(&self) -> bool {
         if self.lacks_former_members() && !mutant!("scale_up_needs_no_former_majority") {
             return false;
@@ -174,9 +173,7 @@ impl Bootstrap<'_> {
         let missing = self.missing();
         let configured = self.peers.len() + 1;
         let present = configured - missing.len();
-        let is_still_single = configured == 2 && self.config.former_members.len() == 1;
-        let voters = if is_still_single { 1 } else { configured as u32 };
-        let quorum = self.config.live.member_quorum.resolve(voters) as usize;
+        let quorum = self.config.live.member_quorum.resolve(configured as u32) as usize;
         let has_elder = self.config.elders.is_empty()
             || self.config.elders.iter().any(|name| !missing.contains(&name))
             || mutant!("added_nodes_start_a_cluster");

@@ -459,7 +459,8 @@ impl Control {
     }
 
     pub(crate) fn bootstrap<'a>(&'a self, config: &'a Config, now: Millis) -> Bootstrap<'a> {
-        let peers = config.other_peers();
+        let mut peers = config.other_peers();
+        peers.retain(|name| !self.handshakes.is_removed(name));
         Bootstrap {
             own: self.hello(config, now),
             config,

@@ -34,7 +34,7 @@ impl Topology {
         self.members.iter().filter(|member| member.state != MemberState::Joining).count()
     }
 
-    /// Whether the cluster has two members, which both are needed while both vote (rule T17, pairs).
+    /// Whether the cluster has two members, and the quorum `auto` (rule T17, pairs).
     fn is_pair(&self) -> bool {
         self.live.member_quorum == MemberQuorum::Auto && self.size() == 2
     }
@@ -102,11 +102,12 @@ impl Topology {
         self.voters().count() == 1 && self.has_candidate(max_voters)
     }
 
-    /// Ends the vote of the member of a pair that has left for a restart, so that the other goes on (rule T17, pairs).
+    /// Ends the vote of the member of a pair that is away or down, so that the other goes on. Such a topology is only
+    /// committed if that member accepts it, or has certainly exited (rule T17, pairs).
     pub(crate) fn excuse_partner(&mut self) {
-        if self.is_pair() && self.voters().filter(|member| member.state.is_live()).count() == 1 {
-            let away = self.members.iter_mut().filter(|member| member.state == MemberState::Away);
-            away.for_each(|member| member.has_vote &= mutant!("restarting_partner_keeps_its_vote"));
+        let is_alone = self.is_pair() && self.voters().filter(|member| member.state.is_live()).count() == 1;
+        if is_alone && !mutant!("missing_partner_keeps_its_vote") {
+            self.members.iter_mut().for_each(|member| member.has_vote &= member.state.is_live());
         }
     }
 

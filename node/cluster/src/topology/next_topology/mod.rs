@@ -375,8 +375,7 @@ impl Next<'_> {
         }
     }
 
-    /// Lets the member of a pair go on whose partner has left in order. This is the last topology that both accept
-    /// (rule T17, pairs).
+    /// Lets the member of a pair go on whose partner has left. A later topology would lack a quorum (rule T17, pairs).
     fn go_on_alone(&mut self, base: &Topology) {
         if self.has_voters_of(base) {
             self.topology.excuse_partner();
