@@ -82,3 +82,28 @@ fn arbiter_without_a_pod_leaves_a_pair_no_quorum_of_one() {
         Ok(())
     });
 }
+
+/// The restarted node can't know that its surge pod has never run, so it waits until the operator removes that.
+#[test]
+fn a_single_node_starts_again_although_its_surge_pod_never_got_a_place() {
+    scenario("no-surge", LIMIT, async |scenario| {
+        let one_pod = json!({
+            "apiVersion": "v1", "kind": "ResourceQuota", "metadata": { "name": "one" }, "spec": { "hard": { "pods": 1 } },
+        });
+        scenario.apply(&one_pod.to_string()).await?;
+        let cache = scenario.cache("single");
+        cache.apply(&json!({ "replicas": 1 })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        crate::storage::write(&cache, 0..crate::storage::KEYS).await?;
+        cache.patch(&json!({ "environment": "wan" })).await?;
+        let has_surged = async || {
+            let replicas =
+                scenario.kubectl(&["get", "statefulset", "single", "-o", "jsonpath={.spec.replicas}"]).await?;
+            Ok((replicas.trim() == "2").then_some(()))
+        };
+        Wait::new("a second pod is asked for", READY_LIMIT).by_polling(has_surged).await?;
+        scenario.ends_with(&["PartitionsLost"]);
+        scenario.kubectl(&["delete", "pod", "single-0", "--force", "--grace-period=0"]).await?;
+        cache.wait_until_ready(READY_LIMIT).await
+    });
+}

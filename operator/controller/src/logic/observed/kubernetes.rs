@@ -373,8 +373,13 @@ impl KubernetesState {
 
     /// Whether a pod's claim was never bound, and so holds no data.
     pub fn never_had_a_volume(&self, pod: &str) -> bool {
+        self.claim_of(pod).is_some_and(|claim| claim.capacity.is_none())
+    }
+
+    /// Returns the volume claim of a pod, which may outlive it.
+    pub fn claim_of(&self, pod: &str) -> Option<&Claim> {
         let name = format!("{DATA_VOLUME}-{pod}");
-        self.volume_claims.iter().any(|claim| claim.name == name && claim.capacity.is_none())
+        self.volume_claims.iter().find(|claim| claim.name == name)
     }
 
     /// The pod in the template of the `StatefulSet` or `DaemonSet`.

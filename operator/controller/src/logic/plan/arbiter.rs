@@ -51,11 +51,9 @@ fn nodes_know_arbiters(observed: &Observed) -> bool {
     }
 }
 
-/// Whether two nodes are the only members of a cache that should have more. A crash of either stops the other.
+/// Whether two nodes are the only members. A crash of either stops the other (rule T17, pairs).
 pub fn lacks_third_voter(observed: &Observed) -> bool {
-    let kubernetes = &observed.kubernetes;
-    kubernetes.cluster.spec.pair_needs_arbiter()
-        && kubernetes.desired_replicas() >= 2
+    observed.kubernetes.cluster.spec.pair_needs_arbiter()
         && nodes_know_arbiters(observed)
         && is_pair(observed) == Some(true)
         && !observed.nodes.arbiter().is_some_and(has_joined)
@@ -86,7 +84,8 @@ fn has_no_place(observed: &Observed) -> bool {
 
 /// Whether the nodes count on a third vote that they don't get.
 pub fn is_missed(observed: &Observed) -> bool {
-    lacks_third_voter(observed) || is_needed(observed) && observed.nodes.arbiter().is_some() && !is_active(observed)
+    observed.kubernetes.desired_replicas() >= 2 && lacks_third_voter(observed)
+        || is_needed(observed) && observed.nodes.arbiter().is_some() && !is_active(observed)
 }
 
 /// Whether the nodes keep their quorum if the arbiter stops now.

@@ -391,6 +391,8 @@ impl Plan {
         let is_rolling = kubernetes.outdated_pods().is_none_or(|outdated| !outdated.is_empty());
         let memory_limit =
             operation.memory_limit().or_else(|| kubernetes.announced_memory_limit().filter(|_| is_rolling));
+        // Either node may be the only voter, so the other must start no cluster with a third (rule V3).
+        let is_bare_pair = replicas >= 2 && arbiter::lacks_third_voter(observed);
         DesiredState {
             cluster,
             id: observed.id(),
@@ -399,7 +401,7 @@ impl Plan {
             surged_from: surge::surged_from(observed, self.replicas),
             is_lowered_for_room: kubernetes.is_lowered_for_room() && size_limit.is_some(),
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
-            former_size: arbiter::lacks_third_voter(observed).then_some(2).or(observed.size_before_scale_up(replicas)),
+            former_size: if is_bare_pair { Some(2) } else { observed.size_before_scale_up(replicas) },
             has_arbiter: arbiter::is_needed(observed),
             runs_arbiter: (replicas > 0 || !kubernetes.pods.is_empty()) && !arbiter_changes::leaves_room(observed),
             image: self.image.clone(),

@@ -238,7 +238,7 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
 /// Returns a clause that suggests removing the pod, or an empty string: only the highest ordinal can be removed, and
 /// only if the other nodes serve every key without it (rule O5, scale-down).
 fn removal_hint(observed: &Observed, ordinal: u32) -> String {
-    if surge::stands_in_for_the_only_pod(observed, ordinal) {
+    if surge::stands_in_for_the_only_pod(observed, ordinal) && observed.kubernetes.is_serving(0) {
         return format!("; or skip the handover and lose the keys: kubectl delete pod {}", observed.id().pod(0));
     }
     if observed.kubernetes.surged_from() == Some(ordinal) {

@@ -280,16 +280,18 @@ impl Removal<'_> {
         })
     }
 
-    /// Whether the process does not run and no member knows it, so that it holds no data. If no node has a topology,
-    /// that is only certain if no process of the cluster has ever run.
+    /// Whether no member knows the process, and it holds no data. If no node has a topology, that is only certain if the
+    /// pod has no volume, or if no process of the cluster has ever run.
     fn never_joined(&self) -> bool {
-        let pods = &self.observed.kubernetes.pods;
-        let nodes = &self.observed.nodes;
-        let is_stopped = pods.get(&self.ordinal).is_none_or(|pod| !pod.running);
-        let is_unknown = nodes.successful().all(|(_, reply)| nodes.member_in(reply, self.ordinal).is_none());
+        let Observed { kubernetes, nodes, .. } = self.observed;
+        let is_stopped = kubernetes.pods.get(&self.ordinal).is_none_or(|pod| !pod.running);
+        if nodes.newest_reply().is_some() {
+            return is_stopped && nodes.successful().all(|(_, reply)| nodes.member_in(reply, self.ordinal).is_none());
+        }
+        let is_empty = if is_stopped { !nodes.none_replied() } else { matches!(nodes.get(self.ordinal), Some(Ok(_))) };
         // Check the status too: recreated pods show no trace of earlier pods that used the same volumes.
-        let nothing_ever_ran = !self.observed.kubernetes.has_run() && pods.values().all(|pod| !pod.ever_ran);
-        is_stopped && is_unknown && (nodes.newest_reply().is_some() || nothing_ever_ran)
+        let nothing_ever_ran = !kubernetes.has_run() && kubernetes.pods.values().all(|pod| !pod.ever_ran);
+        is_empty && kubernetes.claim_of(&self.pod).is_none() || is_stopped && nothing_ever_ran
     }
 
     /// Returns the end of the cooldown after a cancelled removal, or `None` if no cooldown is running.
@@ -299,17 +301,23 @@ impl Removal<'_> {
         (until > self.observed.now).then_some(until)
     }
 
-    /// Checks that the configured number of pods without this one still reaches a fixed `memberCountQuorum`. Ignores
-    /// their health, and always passes for `auto`. The error is a message for the status.
+    /// Checks that the configured number of pods without this one still reaches the quorum, whatever their health. `auto`
+    /// only falls while the nodes have a quorum. The error is a message for the status.
     fn check_remaining_quorum(&self) -> Result<(), String> {
         let pod = &self.pod;
         let left = self.ordinal;
+        let nodes = &self.observed.nodes;
+        let is_awaited = !matches!(nodes.get(self.ordinal), Some(Ok(_)))
+            && nodes.newest_reply().is_some_and(|reply| reply.voters_reachable.max(left) < reply.member_quorum);
         match self.observed.kubernetes.cluster.spec.effective_replication().member_count_quorum {
             MemberQuorum::Fixed(quorum) if left < quorum => Err(format!(
                 "without {pod} only {} would be left, but replication.memberCountQuorum is {quorum}: set it to auto, \
                  lower it, or raise replicas",
                 counted(left, "node")
             )),
+            MemberQuorum::Auto if is_awaited => {
+                Err(format!("{pod} has to come back first, because the other nodes have no quorum without it"))
+            }
             _ => Ok(()),
         }
     }

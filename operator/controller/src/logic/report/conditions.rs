@@ -377,7 +377,8 @@ fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
         return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
     if reconciled.plan.replicas == 2 && arbiter::lacks_third_voter(observed) {
-        return ConditionValue::no(KIND, Reason::QuorumWarning, "both nodes must run until the arbiter has joined");
+        let message = "until the arbiter has joined, the crash of one node can stop the cache";
+        return ConditionValue::no(KIND, Reason::QuorumWarning, message);
     }
     if observed.kubernetes.cluster.spec.replication.factor == 1 {
         let message = "each key has one copy: planned changes hand the keys over, but those of a pod that crashes miss";

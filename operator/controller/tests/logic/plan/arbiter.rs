@@ -62,7 +62,7 @@ fn a_pair_needs_both_nodes_and_stops_none_until_its_arbiter_has_joined() {
     world.run(40);
     assert_eq!((world.nodes.quorum(), world.steps(&["evict"])), (2, vec!["evict the arbiter"]));
     assert_eq!(world.kubernetes.children[&Child::DisruptionBudget]["spec"]["maxUnavailable"], 0);
-    assert!(condition(&world, "Resilient").1.contains("both nodes must run"));
+    assert!(condition(&world, "Resilient").1.contains("until the arbiter has joined"));
     world.kubernetes.has_no_room_for_arbiter = false;
     world.run_until_rest(300);
     world.assert_healthy();

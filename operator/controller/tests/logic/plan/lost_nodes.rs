@@ -68,6 +68,31 @@ fn the_last_pod_on_a_lost_machine_is_removed_at_once() {
 }
 
 #[test]
+fn the_last_pod_stays_while_the_others_need_it_for_their_quorum() {
+    let mut world = World::settled(2);
+    evict_for_good(&mut world, 1);
+    world.edit(|spec| spec.replicas = 1);
+    let mut observed = world.observe();
+    let reply = StatusReply { voters_reachable: 1, member_quorum: 2, ..world.nodes.reply(0, &world.cluster, false) };
+    observed.nodes = NodeReplies::new(observed.id(), BTreeMap::from([(0, Ok(reply))]));
+    let text = message(&plan(&observed).progress).to_owned();
+    assert!(text.contains("quickstart-1 has to come back first"), "{text}");
+}
+
+#[test]
+fn the_last_pod_without_a_volume_is_removed_while_one_node_waits_for_the_other_to_start_a_cluster() {
+    for (waiting, missing) in [(0, 1), (1, 0)] {
+        let mut world = World::settled(2);
+        world.edit(|spec| spec.replicas = 1);
+        let mut observed = world.observe();
+        observed.kubernetes.pods.remove(&missing);
+        observed.nodes = NodeReplies::new(observed.id(), [(waiting, Ok(StatusReply::default()))].into());
+        let text = message(&plan(&observed).progress).to_owned();
+        assert!(text.contains("removing quickstart-1, which holds no data"), "{text}");
+    }
+}
+
+#[test]
 fn the_last_pod_that_is_pending_is_removed_at_once() {
     let mut world = World::settled(3);
     evict_for_good(&mut world, 2);
