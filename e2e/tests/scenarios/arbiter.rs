@@ -83,7 +83,7 @@ fn arbiter_without_a_pod_leaves_a_pair_no_quorum_of_one() {
     });
 }
 
-/// The restarted node can't know that its surge pod has never run, so it waits until the operator removes that.
+/// The status advises this deletion. The new node must not wait for a second one that its settings once listed.
 #[test]
 fn a_single_node_starts_again_although_its_surge_pod_never_got_a_place() {
     scenario("no-surge", LIMIT, async |scenario| {
@@ -103,7 +103,7 @@ fn a_single_node_starts_again_although_its_surge_pod_never_got_a_place() {
         };
         Wait::new("a second pod is asked for", READY_LIMIT).by_polling(has_surged).await?;
         scenario.ends_with(&["PartitionsLost"]);
-        scenario.kubectl(&["delete", "pod", "single-0", "--force", "--grace-period=0"]).await?;
+        scenario.kubectl(&["delete", "pod", "single-0"]).await?;
         cache.wait_until_ready(READY_LIMIT).await
     });
 }
