@@ -359,8 +359,11 @@ fn the_quorum_is_not_raised_without_a_voter_that_may_run() {
         cluster.cut_off(2, &[0]);
         cluster.faults.expect(2);
         cluster.start(2);
-        cluster.run_for(3000);
-        (0..2).for_each(|host| cluster.ask_for_a_majority(host));
+        cluster.wait_until("the third node votes", |c| {
+            let routing = c.nodes.node(1).map(|node| node.routing());
+            routing.is_some_and(|it| it.topology.as_ref().is_some_and(|topology| topology.voters().count() == 3))
+        });
+        cluster.ask_for_a_majority(1);
         cluster.run_for(3000);
         let quorum = |c: &Cluster, host: usize| {
             c.nodes.node(host).and_then(|node| node.routing().topology.clone()).map_or(0, |topology| topology.quorum)

@@ -102,11 +102,11 @@ impl Topology {
         self.voters().count() == 1 && self.has_candidate(max_voters)
     }
 
-    /// Ends the vote of the member of a pair that is away or down, so that the other goes on. Such a topology is only
-    /// committed if that member accepts it, or has certainly exited (rule T17, pairs).
+    /// Ends the vote of the member of a pair that is away or down, so that the other goes on. With a quorum of 2, such
+    /// a topology is only committed if that member accepts it, or has certainly exited (rule T17, pairs).
     pub(crate) fn excuse_partner(&mut self) {
         let is_alone = self.is_pair() && self.voters().filter(|member| member.state.is_live()).count() == 1;
-        if is_alone && !mutant!("missing_partner_keeps_its_vote") {
+        if is_alone && self.quorum > 1 && !mutant!("missing_partner_keeps_its_vote") {
             self.members.iter_mut().for_each(|member| member.has_vote &= member.state.is_live());
         }
     }
