@@ -360,8 +360,8 @@ fn the_quorum_is_not_raised_without_a_voter_that_may_run() {
         cluster.faults.expect(2);
         cluster.start(2);
         cluster.wait_until("the third node votes", |c| {
-            let routing = c.nodes.node(1).map(|node| node.routing());
-            routing.is_some_and(|it| it.topology.as_ref().is_some_and(|topology| topology.voters().count() == 3))
+            let topology = c.nodes.node(1).and_then(|node| node.routing().topology.clone());
+            topology.is_some_and(|topology| topology.voters().count() == 3)
         });
         cluster.ask_for_a_majority(1);
         cluster.run_for(3000);

@@ -280,8 +280,8 @@ impl Removal<'_> {
         })
     }
 
-    /// Whether no member knows the process, and it holds no data. If no node has a topology, that is only certain if the
-    /// pod has no volume, or if no process of the cluster has ever run.
+    /// Whether no member knows the process, and it holds no data. If no node has a topology, that is only certain if
+    /// the pod has no volume, or if no process of the cluster has ever run.
     fn never_joined(&self) -> bool {
         let Observed { kubernetes, nodes, .. } = self.observed;
         let is_stopped = kubernetes.pods.get(&self.ordinal).is_none_or(|pod| !pod.running);
@@ -301,8 +301,8 @@ impl Removal<'_> {
         (until > self.observed.now).then_some(until)
     }
 
-    /// Checks that the configured number of pods without this one still reaches the quorum, whatever their health. `auto`
-    /// only falls while the nodes have a quorum. The error is a message for the status.
+    /// Checks that the configured number of pods without this one still reaches the quorum, whatever their health.
+    /// `auto` only falls while the nodes have a quorum. The error is a message for the status.
     fn check_remaining_quorum(&self) -> Result<(), String> {
         let pod = &self.pod;
         let left = self.ordinal;
