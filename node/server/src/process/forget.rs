@@ -77,7 +77,7 @@ fn judge(status: &StatusReply, name: &str, quorum: MemberQuorum) -> Removal {
     match member.state() {
         MemberState::Down | MemberState::Away if leaves_pair => Removal::Refuse(format!(
             "without {name}, the other two could not tell a failure from a network split: start its replacement \
-             first, or repeat this command with member_count_quorum: 1 or 2 in the settings"
+             first. Or state member_count_quorum and repeat this command; both are needed until both have stopped"
         )),
         MemberState::Down | MemberState::Away => Removal::Forget,
         _ if !member.reachable => Removal::Wait,

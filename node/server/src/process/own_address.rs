@@ -13,13 +13,15 @@ use tokio::{net::lookup_host, time::timeout};
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Removes peers that are this member itself from the settings, and returns them. A name that does not resolve is kept,
-/// because it may belong to a member that starts later.
+/// because it may belong to a member that starts later. So is the member's own name, whose place in the list matters
+/// for `former_size`.
 pub async fn remove_from_peers(settings: &mut Settings) -> Vec<String> {
     let bound = settings.client_address().ip();
     let own: Vec<IpAddr> = if bound.is_unspecified() { interfaces() } else { vec![bound] };
     let mut removed = Vec::new();
     for peer in std::mem::take(&mut settings.peers) {
-        let port = host_and_port(&peer).map(|(_, port)| port);
+        let other = host_and_port(&peer).filter(|(host, _)| Some(*host) != settings.name.as_deref());
+        let port = other.map(|(_, port)| port);
         if port == Some(settings.gossip_port()) && is_own(&peer, &own).await {
             removed.push(peer);
         } else {
@@ -70,6 +72,9 @@ mod tests {
         assert_eq!(settings.peers, ["127.0.0.1:3333", "127.0.0.9:3322", "no-such-host.invalid:3322"]);
 
         settings.bind_addr = Some("127.0.0.9:3320".parse().unwrap());
+        settings.name = Some("127.0.0.9".to_owned());
+        assert!(remove_from_peers(&mut settings).await.is_empty());
+        settings.name = None;
         assert_eq!(remove_from_peers(&mut settings).await, ["127.0.0.9:3322"]);
     }
 }

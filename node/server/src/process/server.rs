@@ -229,9 +229,14 @@ impl Server {
                     if let Some(log_filter) = &mut log_filter {
                         log_filter.set(&settings.log);
                     }
-                    let removed = running.peers.iter().filter(|peer| !settings.peers.contains(peer));
-                    let names = removed.filter_map(|peer| Some(MemberName::from(host_and_port(peer)?.0)));
-                    engine.node().peers().remove_peers(names, engine.clock());
+                    // A node that waits to start a cluster may ignore others only if they certainly have no pod.
+                    let is_last = settings.is_from_operator() && settings.peers.len() == 1;
+                    if is_last || engine.node().routing().topology.is_some() {
+                        let known = engine.settings().peers.iter().chain(&running.peers);
+                        let removed = known.filter(|peer| !settings.peers.contains(peer));
+                        let names = removed.filter_map(|peer| Some(MemberName::from(host_and_port(peer)?.0)));
+                        engine.node().peers().remove_peers(names, engine.clock());
+                    }
                     reloads.send_replace(settings.clone());
                     running.clone_from(settings);
                 }
