@@ -13,6 +13,7 @@ fn an_absent_peer_is_reported_for_each_port_and_a_name_that_does_not_resolve_onc
     let network = Network::default();
     let mut settings = network.settings(1, 2);
     settings.clients.redis_cluster = true;
+    settings.member_count_quorum = mizuya_settings::quorum::MemberQuorum::Auto;
     settings.peers.push("no-such-host.invalid:3322".to_owned());
     let _node = Process::start(&settings);
     let absent = network.name(2);
