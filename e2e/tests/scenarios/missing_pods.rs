@@ -55,34 +55,34 @@ fn missing_pods_that_a_quota_forbids_are_explained_and_can_be_removed_at_once() 
     });
 }
 
-/// Without rule O41, the third pod wins about every second race.
+/// Without rule O41, the fourth pod wins about every second race.
 #[test]
 fn missing_pods_that_a_quota_forbids_leave_restarting_pods_their_place() {
     scenario("quota-race", LIMIT, async |scenario| {
         let cache = scenario.cache("limited");
         let limits = |min: u32| json!({ "autoscaling": { "minReplicas": min, "maxReplicas": min } });
-        cache.apply(&limits(2)).await?;
+        cache.apply(&limits(3)).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        scenario.kubectl(&["create", "quota", "two-pods", "--hard=pods=2"]).await?;
-        scenario.kubectl(&["wait", "quota/two-pods", "--for=jsonpath={.status.used.pods}=2"]).await?;
-        cache.patch(&limits(3)).await?;
-        let names_only_the_third = |object: &_| {
+        scenario.kubectl(&["create", "quota", "three-pods", "--hard=pods=3"]).await?;
+        scenario.kubectl(&["wait", "quota/three-pods", "--for=jsonpath={.status.used.pods}=3"]).await?;
+        cache.patch(&limits(4)).await?;
+        let names_only_the_fourth = |object: &_| {
             let ready = condition(object, "Ready").filter(|ready| ready.reason == "PodNotCreated")?;
-            (ready.message.starts_with(&format!("{}:", cache.pod(2))) && ready.message.contains("every key is served"))
+            (ready.message.starts_with(&format!("{}:", cache.pod(3))) && ready.message.contains("every key is served"))
                 .then_some(())
         };
         let pods: Api<Pod> = cache.api();
         for _ in 0..4 {
-            cache.wait_for("the quota in the status", READY_LIMIT, names_only_the_third).await?;
-            scenario.kubectl(&["delete", "pod", &cache.pod(1)]).await?;
+            cache.wait_for("the quota in the status", READY_LIMIT, names_only_the_fourth).await?;
+            scenario.kubectl(&["delete", "pod", &cache.pod(2)]).await?;
             let is_back = async || {
-                ensure!(pods.get_opt(&cache.pod(2)).await?.is_none(), "the third pod has taken the place");
-                Ok(pods.get_opt(&cache.pod(1)).await?)
+                ensure!(pods.get_opt(&cache.pod(3)).await?.is_none(), "the fourth pod has taken the place");
+                Ok(pods.get_opt(&cache.pod(2)).await?)
             };
-            Wait::new("the second pod", READY_LIMIT).by_polling(is_back).await?;
-            scenario.kubectl(&["wait", "pod", &cache.pod(1), "--for=condition=Ready", "--timeout=2m"]).await?;
+            Wait::new("the third pod", READY_LIMIT).by_polling(is_back).await?;
+            scenario.kubectl(&["wait", "pod", &cache.pod(2), "--for=condition=Ready", "--timeout=2m"]).await?;
         }
-        cache.patch(&limits(2)).await?;
+        cache.patch(&limits(3)).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         Ok(())
     });
