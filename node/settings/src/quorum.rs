@@ -211,7 +211,7 @@ mod tests {
     fn the_consistency_follows_from_quorums_and_the_near_cache() {
         for (members, factor, read, write, near_cache_ms, expected) in [
             (1, 2, 1, 1, 0, "linearizable"),
-            (2, 2, 1, 1, 0, "best-effort"),
+            (2, 2, 1, 1, 0, "read-after-write"),
             (3, 2, 1, 1, 0, "read-after-write"),
             (9, 3, 1, 3, 0, "read-after-write"),
             (3, 2, 1, 1, 100, "bounded-staleness"),
